@@ -17,7 +17,7 @@ pub fn ticks() -> Ticks {
 }
 
 /// Returns the time until a tick starts, or zero if it has started.
-pub(crate) fn until(tick: Ticks) -> Duration {
+pub(crate) fn time_until(tick: Ticks) -> Duration {
     Duration::from_millis(tick.0.saturating_mul(TICK_MS)).saturating_sub(monotonic())
 }
 

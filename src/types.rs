@@ -365,7 +365,8 @@ fn parse_id16(text: &str) -> Result<[u8; 16], IdError> {
     }
     let mut id = [0; 16];
     for (byte, pair) in id.iter_mut().zip(digits.chunks_exact(2)) {
-        let (Some(high), Some(low)) = (pair.first().and_then(hex), pair.last().and_then(hex))
+        let (Some(high), Some(low)) =
+            (pair.first().and_then(hex_digit_value), pair.last().and_then(hex_digit_value))
         else {
             return Err(IdError);
         };
@@ -374,7 +375,7 @@ fn parse_id16(text: &str) -> Result<[u8; 16], IdError> {
     Ok(id)
 }
 
-fn hex(digit: &u8) -> Option<u8> {
+fn hex_digit_value(digit: &u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'a'..=b'f' => Some(digit - b'a' + 10),

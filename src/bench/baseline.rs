@@ -39,13 +39,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 const LOG_NAME: &str = "floor-log";
 
 /// The prefix of the baseline's directories.
-const KIND: &str = "raftq-floor";
+const DIR_PREFIX: &str = "raftq-floor";
 
 /// Interval between checks for a stop signal during startup.
 const STOP_CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// A batch's round number and length.
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 
 struct Log {
     file: File,
@@ -53,7 +53,7 @@ struct Log {
 }
 
 impl Log {
-    fn make(dir: &Path) -> io::Result<Self> {
+    fn create(dir: &Path) -> io::Result<Self> {
         let file = File::create(dir.join(LOG_NAME))?;
         let zeroes = vec![0; ZEROES_BYTES];
         for offset in (0..LOG_BYTES).step_by(ZEROES_BYTES) {
@@ -76,10 +76,10 @@ impl Log {
 
 /// The requests for the leader's next round.
 #[derive(Default)]
-struct Waiting {
+struct PendingRequests {
     bytes: Vec<u8>,
     /// The number of pending responses on each connection.
-    owed: BTreeMap<u64, (Arc<TcpStream>, usize)>,
+    pending_responses: BTreeMap<u64, (Arc<TcpStream>, usize)>,
 }
 
 struct Shared<T> {
@@ -109,11 +109,11 @@ pub fn node(dir: &Path, leads: Option<&[String]>) -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     print_line(&listener.local_addr()?.to_string())?;
     end_with_stdin()?;
-    let log = Log::make(dir)?;
+    let log = Log::create(dir)?;
     print_line("ready")?;
     match leads {
-        None => follow(&listener, log),
-        Some(followers) => lead(&listener, log, followers),
+        None => run_follower(&listener, log),
+        Some(followers) => run_leader(&listener, log, followers),
     }
 }
 
@@ -134,7 +134,7 @@ pub struct Group {
 impl Group {
     /// Starts the nodes with their logs in `dir`, and waits until they are ready.
     pub fn start(nodes: usize, dir: &Path, traces: &Traces, stop: &Stop) -> Result<Self, String> {
-        let place = traces.place(dir, KIND)?;
+        let place = traces.place(dir, DIR_PREFIX)?;
         let mut group = Self { nodes: Vec::new(), place, leader: String::new() };
         let mut followers = Vec::new();
         for number in 1..nodes.max(1) {
@@ -217,7 +217,7 @@ impl Drop for Group {
     }
 }
 
-fn follow(listener: &TcpListener, mut log: Log) -> io::Result<()> {
+fn run_follower(listener: &TcpListener, mut log: Log) -> io::Result<()> {
     let (stream, _leader) = listener.accept()?;
     stream.set_nodelay(true)?;
     let mut answers = stream.try_clone()?;
@@ -227,7 +227,7 @@ fn follow(listener: &TcpListener, mut log: Log) -> io::Result<()> {
         batch.clear();
         // Combine all received batches into one write.
         let number = loop {
-            let mut head = [0; HEAD_BYTES];
+            let mut head = [0; HEADER_BYTES];
             if reader.read_exact(&mut head).is_err() {
                 return Ok(());
             }
@@ -237,7 +237,7 @@ fn follow(listener: &TcpListener, mut log: Log) -> io::Result<()> {
             batch.resize(before + length as usize, 0);
             reader.read_exact(batch.get_mut(before..).unwrap_or_default())?;
             let mut rest = reader.buffer();
-            let is_whole = rest.len() >= HEAD_BYTES && {
+            let is_whole = rest.len() >= HEADER_BYTES && {
                 rest.advance(8);
                 let length = rest.get_u32_le() as usize;
                 rest.len() >= length
@@ -251,7 +251,7 @@ fn follow(listener: &TcpListener, mut log: Log) -> io::Result<()> {
     }
 }
 
-fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> io::Result<()> {
+fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Result<()> {
     let held = Shared::new(vec![0; followers.len()]);
     let mut out = Vec::new();
     for (place, addr) in followers.iter().enumerate() {
@@ -269,10 +269,10 @@ fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> io::Result<()
             }
         })?;
     }
-    let waiting = Shared::new(Waiting::default());
+    let waiting = Shared::new(PendingRequests::default());
     let taken = Arc::clone(&waiting);
     spawn("rounds", move || {
-        if let Err(error) = rounds(log, &taken, &held, &mut out) {
+        if let Err(error) = run_rounds(log, &taken, &held, &mut out) {
             log::error!("the baseline failed: {error}");
             std::process::exit(1);
         }
@@ -282,7 +282,7 @@ fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> io::Result<()
         stream.set_nodelay(true)?;
         let waiting = Arc::clone(&waiting);
         spawn("session", move || {
-            if let Err(error) = session(number, stream, &waiting) {
+            if let Err(error) = serve_connection(number, stream, &waiting) {
                 log::debug!("a session ended: {error}");
             }
         })?;
@@ -295,18 +295,18 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
 }
 
 /// Writes and replicates pending requests in parallel, and responds once a majority has synced.
-fn rounds(
+fn run_rounds(
     mut log: Log,
-    waiting: &Shared<Waiting>,
+    waiting: &Shared<PendingRequests>,
     held: &Shared<Vec<u64>>,
     followers: &mut [TcpStream],
 ) -> io::Result<()> {
     // These followers and the leader form a majority.
     let needed = followers.len().div_ceil(2);
     for round in 1_u64.. {
-        let Waiting { bytes, owed } =
+        let PendingRequests { bytes, pending_responses } =
             std::mem::take(&mut *waiting.wait(|waiting| !waiting.bytes.is_empty()));
-        let mut message = BytesMut::with_capacity(HEAD_BYTES + bytes.len());
+        let mut message = BytesMut::with_capacity(HEADER_BYTES + bytes.len());
         message.put_u64_le(round);
         message.put_u32_le(u32::try_from(bytes.len()).map_err(io::Error::other)?);
         message.put_slice(&bytes);
@@ -317,7 +317,7 @@ fn rounds(
         let enough =
             |held: &Vec<u64>| held.iter().filter(|number| **number >= round).count() >= needed;
         drop(held.wait(enough));
-        for (stream, count) in owed.into_values() {
+        for (stream, count) in pending_responses.into_values() {
             // A closed connection is not an error.
             let written = (&*stream).write_all(&vec![b'+'; count]);
             if let Err(error) = written {
@@ -328,7 +328,11 @@ fn rounds(
     Ok(())
 }
 
-fn session(number: u64, mut stream: TcpStream, waiting: &Shared<Waiting>) -> io::Result<()> {
+fn serve_connection(
+    number: u64,
+    mut stream: TcpStream,
+    waiting: &Shared<PendingRequests>,
+) -> io::Result<()> {
     let answers = Arc::new(stream.try_clone()?);
     let mut received = BytesMut::new();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -350,7 +354,8 @@ fn session(number: u64, mut stream: TcpStream, waiting: &Shared<Waiting>) -> io:
         if requests > 0 {
             let mut value = waiting.lock();
             value.bytes.extend_from_slice(received.get(..whole).unwrap_or_default());
-            let owed = value.owed.entry(number).or_insert_with(|| (Arc::clone(&answers), 0));
+            let owed =
+                value.pending_responses.entry(number).or_insert_with(|| (Arc::clone(&answers), 0));
             owed.1 += requests;
             drop(value);
             waiting.changed.notify_one();

@@ -11,7 +11,7 @@ use crate::client::job::new_id;
 use crate::types::JobId;
 
 /// The prefix of all benchmark directories.
-const NAME_START: &str = "raftq-";
+const DIR_PREFIX: &str = "raftq-";
 
 /// The file that a benchmark keeps locked while it uses the directory.
 const LOCK_NAME: &str = "raftq-bench.lock";
@@ -36,7 +36,7 @@ pub struct Traces {
 #[derive(Debug)]
 pub struct Block {
     base: u128,
-    made: AtomicU64,
+    issued: AtomicU64,
     /// Estimated size of each job.
     job_bytes: usize,
 }
@@ -45,7 +45,7 @@ impl Block {
     /// Returns the next id.
     #[must_use]
     pub fn make(&self) -> JobId {
-        self.id(self.made.fetch_add(1, Ordering::Relaxed))
+        self.id(self.issued.fetch_add(1, Ordering::Relaxed))
     }
 
     fn id(&self, number: u64) -> JobId {
@@ -64,7 +64,7 @@ impl Traces {
         // The low 32 bits do not overlap the id's timestamp.
         let base = u128::from_be_bytes(new_id().0) & !u128::from(u32::MAX);
         let job_bytes = payload_bytes.saturating_add(JOB_BYTES);
-        let block = Arc::new(Block { base, made: AtomicU64::new(0), job_bytes });
+        let block = Arc::new(Block { base, issued: AtomicU64::new(0), job_bytes });
         lock(&self.blocks).push(Arc::clone(&block));
         block
     }
@@ -72,7 +72,7 @@ impl Traces {
     /// Returns how many jobs may still exist.
     #[must_use]
     pub fn jobs_count(&self) -> u64 {
-        lock(&self.blocks).iter().map(|block| block.made.load(Ordering::Relaxed)).sum()
+        lock(&self.blocks).iter().map(|block| block.issued.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the newest ids of one block, limited by `count_max` and `NEWEST_BYTES_MAX`.
@@ -80,7 +80,7 @@ impl Traces {
     pub fn newest_jobs(&self, count_max: u64) -> Vec<JobId> {
         let mut blocks = lock(&self.blocks);
         while let Some(block) = blocks.last() {
-            let end = block.made.load(Ordering::Relaxed);
+            let end = block.issued.load(Ordering::Relaxed);
             if end > 0 {
                 let fitting = NEWEST_BYTES_MAX / block.job_bytes;
                 let count_max = count_max.min(u64::try_from(fitting).unwrap_or(u64::MAX)).max(1);
@@ -97,7 +97,7 @@ impl Traces {
     /// their block.
     pub fn forget_newest_jobs(&self, count: usize) {
         if let Some(block) = lock(&self.blocks).last() {
-            block.made.fetch_sub(count as u64, Ordering::Relaxed);
+            block.issued.fetch_sub(count as u64, Ordering::Relaxed);
         }
     }
 
@@ -106,11 +106,11 @@ impl Traces {
     pub fn place(&self, parent: &Path, kind: &str) -> Result<Place, String> {
         let wrong = |error: io::Error| format!("{}: {error}", parent.display());
         fs::create_dir_all(parent).map_err(wrong)?;
-        remove_dead(parent).map_err(wrong)?;
+        remove_stale_dirs(parent).map_err(wrong)?;
         for _ in 0..NAMES_TRIED_MAX {
             let name = format!("{kind}-{}-{:08x}", std::process::id(), fastrand::u32(..));
             let path = parent.join(name);
-            if let Some(lock_file) = make(&path).map_err(wrong)? {
+            if let Some(lock_file) = create_locked_dir(&path).map_err(wrong)? {
                 lock(&self.dirs).push(path.clone());
                 return Ok(Place { path, traces: self.clone(), _lock: lock_file });
             }
@@ -157,7 +157,7 @@ impl Drop for Place {
 }
 
 /// Creates and locks a directory. Returns `None` if another process removed the directory first.
-fn make(path: &Path) -> io::Result<Option<File>> {
+fn create_locked_dir(path: &Path) -> io::Result<Option<File>> {
     fs::create_dir(path)?;
     let name = path.join(LOCK_NAME);
     let file = match File::create_new(&name) {
@@ -197,11 +197,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Removes benchmark directories whose lock is not held.
-fn remove_dead(parent: &Path) -> io::Result<()> {
+fn remove_stale_dirs(parent: &Path) -> io::Result<()> {
     let user = rustix::process::geteuid().as_raw();
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
-        let is_kind = entry.file_name().to_str().is_some_and(|name| name.starts_with(NAME_START));
+        let is_kind = entry.file_name().to_str().is_some_and(|name| name.starts_with(DIR_PREFIX));
         // A temporary directory is shared, so skip symbolic links and other users' files.
         let is_ours = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == user;
         if !is_kind || !entry.metadata().is_ok_and(is_ours) {
@@ -223,7 +223,7 @@ fn remove_dead(parent: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn scratch(name: &str) -> PathBuf {
+    fn scratch_dir(name: &str) -> PathBuf {
         std::env::temp_dir().join(format!("raftq unit {name} {}", std::process::id()))
     }
 
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn directory_of_a_dead_process_is_removed_and_no_other() {
-        let parent = scratch("traces");
+        let parent = scratch_dir("traces");
         let traces = Traces::default();
         let living = traces.place(&parent, "raftq-x").unwrap();
         let dead = traces.place(&parent, "raftq-x").unwrap();

@@ -53,32 +53,32 @@ impl Servers {
     /// Finds the local processes that listen at these addresses.
     #[must_use]
     pub fn at(addrs: &[String]) -> Self {
-        let pids = addrs.iter().map(|addr| listener_of(addr)).collect();
+        let pids = addrs.iter().map(|addr| listener_pid(addr)).collect();
         Self { pids, addrs: addrs.to_vec() }
     }
 
     /// Reads the CPU times first, and then fetches the sync counts.
     #[must_use]
     pub fn read(&self) -> Reading {
-        let (busy, stolen) = machine();
-        let cpu = |pids: &Vec<u32>| pids.iter().map(|pid| cpu_of(&pid.to_string())).sum();
+        let (busy, stolen) = host_cpu_secs();
+        let cpu = |pids: &Vec<u32>| pids.iter().map(|pid| process_cpu_secs(&pid.to_string())).sum();
         Reading {
             at: monotonic(),
-            own: cpu_of("self"),
+            own: process_cpu_secs("self"),
             servers: self.pids.as_ref().map(cpu),
             busy,
             stolen,
-            syncs: self.syncs(),
+            syncs: self.sync_count(),
         }
     }
 
-    fn syncs(&self) -> Option<u64> {
+    fn sync_count(&self) -> Option<u64> {
         if self.addrs.is_empty() {
             return None;
         }
         std::thread::scope(|scope| {
             let asks: Vec<_> =
-                self.addrs.iter().map(|addr| scope.spawn(move || syncs_of(addr))).collect();
+                self.addrs.iter().map(|addr| scope.spawn(move || fetch_sync_count(addr))).collect();
             asks.into_iter().map(|ask| ask.join().ok().flatten()).sum()
         })
     }
@@ -108,7 +108,7 @@ fn ticks_per_s() -> f64 {
 }
 
 /// Returns a process's CPU seconds, or 0 if it has exited.
-fn cpu_of(process: &str) -> f64 {
+fn process_cpu_secs(process: &str) -> f64 {
     let Ok(text) = fs::read_to_string(format!("/proc/{process}/stat")) else { return 0.0 };
     // The process name can contain any character, and ends at the last parenthesis.
     let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -117,7 +117,7 @@ fn cpu_of(process: &str) -> f64 {
 }
 
 /// Returns the busy time and the steal time in seconds, summed over all cores.
-fn machine() -> (f64, f64) {
+fn host_cpu_secs() -> (f64, f64) {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     let line = text.lines().next().unwrap_or_default();
     let numbers: Vec<f64> =
@@ -127,13 +127,13 @@ fn machine() -> (f64, f64) {
 }
 
 /// Reads the number of synced batches from a node's metrics.
-fn syncs_of(addr: &str) -> Option<u64> {
-    let text = metrics_of(addr)?;
+fn fetch_sync_count(addr: &str) -> Option<u64> {
+    let text = fetch_metrics(addr)?;
     let line = text.lines().find_map(|line| line.strip_prefix("raftq_sync_seconds_count "))?;
     line.trim().parse().ok()
 }
 
-fn metrics_of(addr: &str) -> Option<String> {
+fn fetch_metrics(addr: &str) -> Option<String> {
     let found = addr.to_socket_addrs().ok()?.next()?;
     let mut stream = TcpStream::connect_timeout(&found, FETCH_TIMEOUT).ok()?;
     stream.set_read_timeout(Some(FETCH_TIMEOUT)).ok()?;
@@ -153,7 +153,7 @@ pub fn is_here(addr: &str) -> bool {
 }
 
 /// Finds the local process that listens at an address. Skips inaccessible processes.
-fn listener_of(addr: &str) -> Option<u32> {
+fn listener_pid(addr: &str) -> Option<u32> {
     let found = addr.to_socket_addrs().ok()?.next().filter(|found| found.ip().is_loopback())?;
     let port = format!(":{:04X}", found.port());
     let sockets = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
@@ -168,10 +168,10 @@ fn listener_of(addr: &str) -> Option<u32> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
     processes
         .filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok())
-        .find(|pid| holds(*pid, &inode))
+        .find(|pid| owns_socket(*pid, &inode))
 }
 
-fn holds(pid: u32, socket: &str) -> bool {
+fn owns_socket(pid: u32, socket: &str) -> bool {
     let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     let mut targets = descriptors.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
     targets.any(|target| target.as_os_str() == socket)

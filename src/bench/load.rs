@@ -86,7 +86,7 @@ pub struct Gate {
 
 impl Gate {
     /// Admits one job if the limit allows.
-    fn enter(&self) -> bool {
+    fn try_enter(&self) -> bool {
         let done = self.done.load(Ordering::Relaxed);
         let enter = |begun: u64| (begun.saturating_sub(done) < self.jobs_max).then_some(begun + 1);
         self.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter).is_ok()
@@ -99,7 +99,7 @@ const GATE_PAUSE: Duration = Duration::from_millis(1);
 /// Returns the length of a phase of a benchmark.
 ///
 /// Tests shorten each second with the hidden variable `RAFTQ_TEST_BENCH_SECOND_MS`.
-pub(crate) fn seconds(count: u16) -> Duration {
+pub(crate) fn phase_duration(count: u16) -> Duration {
     let second_ms = std::env::var("RAFTQ_TEST_BENCH_SECOND_MS").ok().and_then(|it| it.parse().ok());
     Duration::from_millis(second_ms.unwrap_or(1000).clamp(1, 1000) * u64::from(count))
 }
@@ -193,7 +193,8 @@ pub fn run(
     let begin = monotonic();
     let halt = Arc::new(AtomicBool::new(false));
     let start = |line| {
-        let work = Loop::new(line, begin, window, gate.map(Arc::clone), Arc::clone(&halt));
+        let work =
+            ConnectionLoop::new(line, begin, window, gate.map(Arc::clone), Arc::clone(&halt));
         std::thread::Builder::new().name("load".into()).spawn(move || work.run())
     };
     let threads: Vec<_> = lines.into_iter().map(start).collect();
@@ -228,16 +229,16 @@ pub fn run(
 }
 
 /// The state of one connection's loop.
-struct Loop {
+struct ConnectionLoop {
     line: Line,
     begin: Duration,
     end: Duration,
     /// When each slot's request was first sent.
-    first: Vec<Duration>,
+    first_sent_at: Vec<Duration>,
     /// Paused slots, and when they resume.
-    later: Vec<(Duration, usize, Wait)>,
+    paused: Vec<(Duration, usize, PauseReason)>,
     /// Slots that have not finished.
-    open: usize,
+    unfinished_slots: usize,
     gate: Option<Arc<Gate>>,
     /// Ends the run early.
     halt: Arc<AtomicBool>,
@@ -249,15 +250,15 @@ struct Loop {
 
 /// Why a slot is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wait {
+enum PauseReason {
     /// The slot is waiting to retry a rejected request.
-    Refused,
+    Rejected,
     /// The slot is waiting to send a new request. Either the gate was full, or the last request
     /// failed.
-    Turn,
+    Throttled,
 }
 
-impl Loop {
+impl ConnectionLoop {
     fn new(
         line: Line,
         begin: Duration,
@@ -265,16 +266,16 @@ impl Loop {
         gate: Option<Arc<Gate>>,
         halt: Arc<AtomicBool>,
     ) -> Self {
-        let first = vec![begin; line.places];
+        let first_sent_at = vec![begin; line.places];
         let received_at = begin;
         let begin = begin + window.warm_up;
         Self {
-            open: line.places,
+            unfinished_slots: line.places,
             line,
             begin,
             end: begin + window.time,
-            first,
-            later: Vec::new(),
+            first_sent_at,
+            paused: Vec::new(),
             gate,
             halt,
             received_at,
@@ -285,10 +286,10 @@ impl Loop {
 
     fn run(mut self) -> Result<Measured, String> {
         for place in 0..self.line.places {
-            self.begin(place, monotonic());
+            self.start_request(place, monotonic());
         }
         let mut chunk = vec![0; CHUNK_BYTES];
-        while self.open > 0 {
+        while self.unfinished_slots > 0 {
             let written = self.line.stream.write_all(&self.out);
             let written = written.and_then(|()| self.line.stream.flush());
             written.map_err(|error| format!("the connection broke: {error}"))?;
@@ -297,7 +298,7 @@ impl Loop {
             while let Some((place, verdict)) = self.line.speech.hear(&mut self.line.received)? {
                 self.record_result(place, verdict);
             }
-            self.try_again();
+            self.resume_due_slots();
             if self.halt.load(Ordering::Relaxed) {
                 self.end = self.end.min(monotonic());
             }
@@ -305,12 +306,12 @@ impl Loop {
         Ok(self.measured)
     }
 
-    fn begin(&mut self, place: usize, now: Duration) {
-        if self.gate.as_ref().is_some_and(|gate| !gate.enter()) {
-            self.later.push((now + GATE_PAUSE, place, Wait::Turn));
+    fn start_request(&mut self, place: usize, now: Duration) {
+        if self.gate.as_ref().is_some_and(|gate| !gate.try_enter()) {
+            self.paused.push((now + GATE_PAUSE, place, PauseReason::Throttled));
             return;
         }
-        if let Some(first) = self.first.get_mut(place) {
+        if let Some(first) = self.first_sent_at.get_mut(place) {
             *first = now;
         }
         self.line.speech.ask(place, false, &mut self.out);
@@ -318,7 +319,7 @@ impl Loop {
 
     /// Waits briefly for bytes. The wait ends early if a paused slot must resume.
     fn read(&mut self, chunk: &mut [u8]) -> Result<(), String> {
-        let due = self.later.iter().map(|(due, ..)| *due).min();
+        let due = self.paused.iter().map(|(due, ..)| *due).min();
         let wait =
             due.map_or(CHECK_INTERVAL, |due| due.saturating_sub(monotonic()).min(CHECK_INTERVAL));
         let wait = wait.max(Duration::from_millis(1));
@@ -357,7 +358,7 @@ impl Loop {
                 self.measured.done_ever += operations;
                 if counts {
                     self.measured.done += operations;
-                    let first = self.first.get(place).copied().unwrap_or(now);
+                    let first = self.first_sent_at.get(place).copied().unwrap_or(now);
                     self.measured.latency.saturating_record(nanos(now.saturating_sub(first)));
                 }
             }
@@ -367,7 +368,7 @@ impl Loop {
                 }
                 if now < self.end {
                     let pause = pause.unwrap_or(PAUSE).min(PAUSE_MAX);
-                    self.later.push((now + pause, place, Wait::Refused));
+                    self.paused.push((now + pause, place, PauseReason::Rejected));
                     return;
                 }
             }
@@ -377,30 +378,32 @@ impl Loop {
                 }
                 // Without a pause, immediate failures would dominate the measurement.
                 if now < self.end {
-                    self.later.push((now + PAUSE, place, Wait::Turn));
+                    self.paused.push((now + PAUSE, place, PauseReason::Throttled));
                     return;
                 }
             }
         }
         if now < self.end {
-            self.begin(place, now);
+            self.start_request(place, now);
         } else {
-            self.open = self.open.saturating_sub(1);
+            self.unfinished_slots = self.unfinished_slots.saturating_sub(1);
         }
     }
 
-    fn try_again(&mut self) {
-        if self.later.is_empty() {
+    fn resume_due_slots(&mut self) {
+        if self.paused.is_empty() {
             return;
         }
         let now = monotonic();
-        let (due, later): (Vec<_>, Vec<_>) = self.later.drain(..).partition(|(at, ..)| *at <= now);
-        self.later = later;
+        let (due, later): (Vec<_>, Vec<_>) = self.paused.drain(..).partition(|(at, ..)| *at <= now);
+        self.paused = later;
         for (_, place, wait) in due {
             match wait {
-                Wait::Refused => self.line.speech.ask(place, true, &mut self.out),
-                Wait::Turn if now < self.end => self.begin(place, now),
-                Wait::Turn => self.open = self.open.saturating_sub(1),
+                PauseReason::Rejected => self.line.speech.ask(place, true, &mut self.out),
+                PauseReason::Throttled if now < self.end => self.start_request(place, now),
+                PauseReason::Throttled => {
+                    self.unfinished_slots = self.unfinished_slots.saturating_sub(1)
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use crate::bench::cleanup::{Place, Traces};
 
 /// The prefix of the cluster's directory name.
-const KIND: &str = "raftq-bench";
+const DIR_PREFIX: &str = "raftq-bench";
 
 /// Exits without cleanup when stdin closes, so that this process never outlives its parent.
 pub fn end_with_stdin() -> io::Result<()> {
@@ -34,7 +34,7 @@ pub struct Own {
 impl Own {
     /// Starts nodes with their data in `dir`, without waiting until they are ready.
     pub fn start(nodes: usize, dir: &Path, traces: &Traces) -> Result<Self, String> {
-        let place = traces.place(dir, KIND)?;
+        let place = traces.place(dir, DIR_PREFIX)?;
         let wrong = |error: io::Error| format!("cannot start a cluster: {error}");
         // Keep all listeners open at the same time, so that no port is chosen twice.
         let free: Vec<TcpListener> = (0..nodes)

@@ -39,7 +39,7 @@ impl Axis {
         clippy::cast_possible_truncation,
         reason = "the exponents of measured values are small"
     )]
-    fn around(values: impl Iterator<Item = f64> + Clone, from: f64, to: f64) -> Self {
+    fn covering(values: impl Iterator<Item = f64> + Clone, from: f64, to: f64) -> Self {
         let good = values.filter(|value| value.is_finite() && *value > 0.0);
         let low = good.clone().fold(f64::INFINITY, f64::min);
         let high = good.fold(0.0, f64::max);
@@ -48,7 +48,7 @@ impl Axis {
         Self { low, high: high.max(low + 1), from, to }
     }
 
-    fn place(&self, value: f64) -> f64 {
+    fn position(&self, value: f64) -> f64 {
         let part = (value.log10() - f64::from(self.low)) / f64::from(self.high - self.low);
         self.from + part.clamp(0.0, 1.0) * (self.to - self.from)
     }
@@ -58,17 +58,17 @@ impl Axis {
 #[must_use]
 pub fn draw(title: &str, series: &[Series]) -> String {
     let points = || series.iter().flat_map(|series| &series.points);
-    let across = Axis::around(points().map(|point| point.per_s), LEFT, WIDTH - RIGHT);
+    let across = Axis::covering(points().map(|point| point.per_s), LEFT, WIDTH - RIGHT);
     let latencies: Vec<f64> = points().flat_map(|point| [point.p50_ms, point.p99_ms]).collect();
-    let up = Axis::around(latencies.iter().copied(), HEIGHT - BOTTOM, TOP);
+    let up = Axis::covering(latencies.iter().copied(), HEIGHT - BOTTOM, TOP);
     let mut svg = String::new();
     svg.push_str(&format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
          font-family=\"sans-serif\" font-size=\"13\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
          <text x=\"{LEFT}\" y=\"24\" font-size=\"16\">{}</text>\n",
-        escaped(title)
+        escape_xml(title)
     ));
-    grid(&mut svg, &across, &up);
+    draw_grid(&mut svg, &across, &up);
     for (place, line) in series.iter().enumerate() {
         let x = LEFT + 190.0 * place as f64;
         svg.push_str(&format!(
@@ -77,14 +77,14 @@ pub fn draw(title: &str, series: &[Series]) -> String {
             x + 24.0,
             line.colour,
             x + 30.0,
-            escaped(&line.name)
+            escape_xml(&line.name)
         ));
         draw_line(&mut svg, &across, &up, line, |point| point.p50_ms, "");
         draw_line(&mut svg, &across, &up, line, |point| point.p99_ms, " stroke-dasharray=\"5 4\"");
         for point in &line.points {
             svg.push_str(&format!("<text x=\"{:.1}\" y=\"{:.1}\" font-size=\"11\" text-anchor=\"middle\" fill=\"{}\">{}</text>\n",
-                    across.place(point.per_s),
-                    up.place(point.p50_ms) + 18.0,
+                    across.position(point.per_s),
+                    up.position(point.p50_ms) + 18.0,
                     line.colour,
                     point.in_flight));
         }
@@ -93,11 +93,11 @@ pub fn draw(title: &str, series: &[Series]) -> String {
     svg
 }
 
-fn grid(svg: &mut String, across: &Axis, up: &Axis) {
+fn draw_grid(svg: &mut String, across: &Axis, up: &Axis) {
     let floor = HEIGHT - BOTTOM;
     for exponent in across.low..=across.high {
         let value = 10_f64.powi(exponent);
-        let x = across.place(value);
+        let x = across.position(value);
         svg.push_str(&format!(
             "<line x1=\"{x:.1}\" y1=\"{TOP}\" x2=\"{x:.1}\" y2=\"{floor}\" stroke=\"#ddd\"/>\
              <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{value}</text>\n",
@@ -106,7 +106,7 @@ fn grid(svg: &mut String, across: &Axis, up: &Axis) {
     }
     for exponent in up.low..=up.high {
         let value = 10_f64.powi(exponent);
-        let y = up.place(value);
+        let y = up.position(value);
         svg.push_str(&format!(
             "<line x1=\"{LEFT}\" y1=\"{y:.1}\" x2=\"{}\" y2=\"{y:.1}\" stroke=\"#ddd\"/>\
              <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{value}</text>\n",
@@ -137,7 +137,9 @@ fn draw_line(
     let places: Vec<String> = line
         .points
         .iter()
-        .map(|point| format!("{:.1},{:.1}", across.place(point.per_s), up.place(height(point))))
+        .map(|point| {
+            format!("{:.1},{:.1}", across.position(point.per_s), up.position(height(point)))
+        })
         .collect();
     svg.push_str(&format!(
         "<polyline points=\"{}\" fill=\"none\" stroke=\"{}\" stroke-width=\"2\"{style}/>\n",
@@ -154,7 +156,7 @@ fn draw_line(
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }
 

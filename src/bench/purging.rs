@@ -13,7 +13,7 @@ use crate::types::JobId;
 use crate::wire::message::{Code, WAIT_JOBS_MAX};
 
 /// Interval between sweeps. After one interval, the worker has probably reported a finished job.
-const SWEEP_EVERY: Duration = Duration::from_millis(50);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// This many unpurged jobs start a sweep early. The sweeper checks several times per interval.
 const SWEEP_JOBS: usize = 1500;
@@ -94,7 +94,7 @@ impl Sweeper {
             let mut former = Vec::new();
             while !halted.load(Ordering::Relaxed) {
                 for _ in 0..CHECKS_PER_SWEEP {
-                    thread::sleep(SWEEP_EVERY / CHECKS_PER_SWEEP);
+                    thread::sleep(SWEEP_INTERVAL / CHECKS_PER_SWEEP);
                     if former.len() + ended.lock().len() >= SWEEP_JOBS {
                         break;
                     }

@@ -30,20 +30,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates jobs of one size.
 #[derive(Clone, Debug)]
-struct Jobs {
+struct JobFactory {
     ids: Arc<Block>,
     queue: QueueName,
     payload: Bytes,
 }
 
-impl Jobs {
+impl JobFactory {
     fn new(payload_bytes: usize, ids: Arc<Block>) -> Self {
         // Random bytes cannot be compressed.
         let payload: Bytes = (0..payload_bytes).map(|_| fastrand::u8(..)).collect();
         Self { ids, queue: QueueName::new(QUEUE).unwrap_or_default(), payload }
     }
 
-    fn make(&self) -> NewJob {
+    fn new_job(&self) -> NewJob {
         let body = Body::Payload(self.payload.clone());
         NewJob::plain(self.ids.make(), self.queue.clone(), body)
     }
@@ -52,7 +52,7 @@ impl Jobs {
 /// Submits on one connection.
 #[derive(Debug)]
 pub struct Submits {
-    jobs: Jobs,
+    jobs: JobFactory,
     /// Jobs per request; 1 is a plain submit.
     batch: usize,
     /// Each slot's last request.
@@ -65,7 +65,7 @@ impl Submits {
     #[must_use]
     pub fn new(payload_bytes: usize, batch: usize, places: usize, ids: Arc<Block>) -> Self {
         Self {
-            jobs: Jobs::new(payload_bytes, ids),
+            jobs: JobFactory::new(payload_bytes, ids),
             batch: batch.max(1),
             requests: vec![Request::Ping; places],
             codec: FrameCodec::new(BODY_BYTES_MAX),
@@ -74,8 +74,8 @@ impl Submits {
 
     fn request(&self) -> Request {
         match self.batch {
-            1 => Request::SubmitJob(self.jobs.make()),
-            many => Request::SubmitBatch((0..many).map(|_| self.jobs.make()).collect()),
+            1 => Request::SubmitJob(self.jobs.new_job()),
+            many => Request::SubmitBatch((0..many).map(|_| self.jobs.new_job()).collect()),
         }
     }
 }
@@ -106,18 +106,18 @@ impl Speech for Submits {
             Reply::SubmittedBatch(results) => {
                 let refused = results.iter().find_map(|result| result.as_ref().err());
                 match refused {
-                    Some(refusal) => refused_with(refusal),
+                    Some(refusal) => rejection_verdict(refusal),
                     None => Verdict::Done(u64::try_from(results.len()).unwrap_or(u64::MAX)),
                 }
             }
-            Reply::Refused(refusal) => refused_with(&refusal),
+            Reply::Refused(refusal) => rejection_verdict(&refusal),
             other => return Err(format!("unexpected response to a submit: {other:?}")),
         };
         Ok(Some((place, verdict)))
     }
 }
 
-fn refused_with(refusal: &Refusal) -> Verdict {
+fn rejection_verdict(refusal: &Refusal) -> Verdict {
     let code = refusal.code.as_str().to_owned();
     if refusal.code == Code::ResourceExhausted && !refusal.unknown {
         let pause = refusal.retry_after_ms.map(Duration::from_millis);
@@ -176,7 +176,7 @@ pub fn connect(
     let mut preamble = [0; PREAMBLE.len()];
     stream.read_exact(&mut preamble).map_err(wrong)?;
     let mut received = BytesMut::new();
-    let frame = next(&mut stream, &mut codec, &mut received)?;
+    let frame = read_frame(&mut stream, &mut codec, &mut received)?;
     match Greeting::from_frame(&frame) {
         Ok(Greeting::Welcome(_)) => {}
         Ok(Greeting::Reject(reject)) => return Err(format!("{addr} rejected us: {reject:?}")),
@@ -185,7 +185,7 @@ pub fn connect(
     Ok(Line { socket, stream, received, speech: Box::new(speech), places })
 }
 
-fn next(
+fn read_frame(
     stream: &mut Box<dyn Duplex>,
     codec: &mut FrameCodec,
     received: &mut BytesMut,

@@ -128,7 +128,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         BatchVerb::Open(args) => open(&args.submit, session, out),
         BatchVerb::Close(args) => {
-            let id = job_ids::one(&args.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
             let closed = block_on(session.async_client().close_batch_with_status(id));
             let (members, status) = session.told(closed, Effect::Writes)?;
             if !session.json() {
@@ -141,7 +141,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         BatchVerb::Cancel(args) => cancel(args, session, out),
         BatchVerb::Show(args) => {
-            let job = session.get(job_ids::to_see(&args.id, session)?)?;
+            let job = session.get(job_ids::resolve_for_read(&args.id, session)?)?;
             let Some(members) = job.members else {
                 return Err(Failure::usage(format!("job {} is not a batch", job.id))
                     .hint("To open one: raftq batch open -- CMD"));
@@ -152,7 +152,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::one(&args.id, Purpose::Change, session)?;
+    let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
     let cancelled = session.client().cancel_members(id, args.queue.clone(), args.callback);
     let count = session.told(cancelled, Effect::Writes)?;
     if session.json() {

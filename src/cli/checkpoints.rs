@@ -15,12 +15,12 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::{note_next_step, own_attempt};
+use crate::cli::support::own_attempt::{own_attempt, set_next_step};
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
-use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_fault, value_fault};
-use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, other_kind};
+use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_error, value_error};
+use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::phrases::STEP_FAILED;
 use crate::tasks::block_on;
@@ -50,7 +50,7 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
 #[non_exhaustive]
 pub struct StepArgs {
     /// 1 to 128 bytes. An attempt may use each name only once.
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
 
     /// Pass stdout through as it is written, and save only that the step has finished.
@@ -80,7 +80,7 @@ pub struct StepArgs {
 #[non_exhaustive]
 pub struct CursorArgs {
     /// 1 to 128 bytes.
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
 
     /// The new value, up to 64 KiB. Put -- before a value that starts with a hyphen.
@@ -92,12 +92,12 @@ pub struct CursorArgs {
     default: Option<OsString>,
 }
 
-fn name(text: &str) -> Result<String, String> {
-    name_fault(text).map_or_else(|| Ok(text.into()), Err)
+fn parse_name(text: &str) -> Result<String, String> {
+    name_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
 /// Runs `step`, and returns the exit code.
-pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<u8, Failure> {
+pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<u8, Failure> {
     let attempt = OwnAttempt { session, id: own_attempt("step")? };
     let claim = CheckpointWrite {
         call: fastrand::u64(1..),
@@ -105,13 +105,13 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
     };
     let send = |write: &CheckpointWrite| {
         let request = Request::WriteCheckpoint(Box::new(write.clone()));
-        attempt.until_decided(|| session.async_client().ask_checkpoints(request.clone()))
+        attempt.retry_until_definite(|| session.async_client().request_checkpoints(request.clone()))
     };
     if let Some(saved) = send(&claim)?.pop() {
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    steps::begin();
+    steps::mark_running_step();
     let started = clock::monotonic();
     let CommandResult { code, output, output_bytes } = match run_command(args) {
         Ok(ran) => ran,
@@ -122,7 +122,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         }
     };
     if code == 0 {
-        if let Some(fault) = value_fault("step", &args.name, output_bytes) {
+        if let Some(fault) = value_error("step", &args.name, output_bytes) {
             let hint = "If the output is only a log, use: raftq step NAME --stream";
             return Err(attempt.fail_permanently(fault).hint(hint));
         }
@@ -136,22 +136,22 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
     out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
 }
 
-pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn run_cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Outcome {
     let attempt = OwnAttempt { session, id: own_attempt("cursor")? };
     let (client, name) = (session.async_client(), args.name.as_str());
     if let Some(value) = &args.value {
-        if let Some(fault) = value_fault("cursor", name, value.len()) {
+        if let Some(fault) = value_error("cursor", name, value.len()) {
             return Err(attempt.fail_permanently(fault));
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
-        attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
+        attempt.retry_until_definite(|| client.save_cursor(attempt.id, name, value.clone()))?;
         return Ok(Exit::Ok);
     }
     let (id, fence) = attempt.id;
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
-    let saved = attempt.until_decided(|| client.ask_checkpoints(read.clone()))?.pop();
+    let saved = attempt.retry_until_definite(|| client.request_checkpoints(read.clone()))?.pop();
     if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != CheckpointKind::Cursor) {
-        return Err(attempt.fail_permanently(other_kind(saved)));
+        return Err(attempt.fail_permanently(kind_mismatch_error(saved)));
     }
     let default = args.default.as_deref().map(OsStrExt::as_bytes);
     if let Some(value) = saved.as_ref().map(|saved| &*saved.value).or(default) {
@@ -168,11 +168,11 @@ struct OwnAttempt<'a> {
 
 impl OwnAttempt<'_> {
     /// Waits out an outage. A request that is invalid for this job fails the job.
-    fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
+    fn retry_until_definite<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let decided = self.session.until_decided(|| block_on(request()));
+        let decided = self.session.retry_until_definite(|| block_on(request()));
         if let Some(refusal) = decided.as_ref().err().and_then(Error::refusal)
             && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
         {
@@ -185,7 +185,7 @@ impl OwnAttempt<'_> {
     fn fail_permanently(&self, why: String) -> Failure {
         let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
         // Without the note, the job only uses up its retries first.
-        let _is_noted = note_next_step(note, self.session).is_ok();
+        let _is_noted = set_next_step(note, self.session).is_ok();
         Failure::other(why)
     }
 }

@@ -54,11 +54,11 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let is_running = disk.is_locked(LOCK);
     let report = examine(&disk)
         .map_err(|error| Failure::other(format!("{} cannot be read: {error}", path.display())))?;
-    let report = report.map_err(|foreign| is_foreign(path, foreign))?;
-    let space = FreeSpace::of(path).ok();
+    let report = report.map_err(|foreign| foreign_dir_error(path, foreign))?;
+    let space = FreeSpace::measure(path).ok();
     let patient = InspectedDirectory { path, is_running, space, report: &report };
     if json {
-        out.json(&patient.shape())?;
+        out.json(&patient.to_shape())?;
     } else {
         patient.write(out)?;
     }
@@ -87,7 +87,7 @@ fn open(path: &Path) -> Result<ReadOnly, Failure> {
     }
 }
 
-fn is_foreign(path: &Path, foreign: Foreign) -> Failure {
+fn foreign_dir_error(path: &Path, foreign: Foreign) -> Failure {
     let shown = path.display();
     match foreign {
         Foreign::Empty => Failure::new(
@@ -117,11 +117,11 @@ struct InspectedDirectory<'a> {
 
 impl InspectedDirectory<'_> {
     fn is_healthy(&self) -> bool {
-        self.report.is_healthy() && self.lack_of_space().is_none()
+        self.report.is_healthy() && self.low_space_advice().is_none()
     }
 
     /// Returns advice if the node would reject all jobs, because its next snapshot does not fit.
-    fn lack_of_space(&self) -> Option<String> {
+    fn low_space_advice(&self) -> Option<String> {
         let space = self.space?;
         if space.lacks_inodes() {
             let advice = "nothing is broken, but the file system has run out of inodes (see `df -i`). \
@@ -141,7 +141,7 @@ impl InspectedDirectory<'_> {
     }
 
     fn write(&self, out: &mut Out) -> Result<(), Failure> {
-        self.write_head(out)?;
+        self.write_header(out)?;
         self.write_files(out)?;
         self.write_findings(out)?;
         out.line("")?;
@@ -155,7 +155,7 @@ impl InspectedDirectory<'_> {
         Ok(())
     }
 
-    fn write_head(&self, out: &mut Out) -> Result<(), Failure> {
+    fn write_header(&self, out: &mut Out) -> Result<(), Failure> {
         let report = self.report;
         let mut table = Table::new(&[Column::Left(""), Column::Left("")]);
         let mut row = |key: &str, value: String| table.row(vec![key.into(), value]);
@@ -258,7 +258,7 @@ impl InspectedDirectory<'_> {
     }
 
     fn advice(&self) -> String {
-        if let Some(advice) = self.lack_of_space().filter(|_| self.report.is_healthy()) {
+        if let Some(advice) = self.low_space_advice().filter(|_| self.report.is_healthy()) {
             return advice;
         }
         let node = self.report.identity.map_or("N".into(), |identity| identity.node.to_string());
@@ -314,7 +314,7 @@ impl InspectedDirectory<'_> {
         }
     }
 
-    fn shape(&self) -> DoctorShape<'_> {
+    fn to_shape(&self) -> DoctorShape<'_> {
         let report = self.report;
         let log = &report.log;
         let files = |files: &[crate::storage::doctor::Named]| {

@@ -6,13 +6,13 @@ use serde::Serialize;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::support::queue_advice::{again, warn_if_unused};
+use crate::cli::support::queue_advice::{warn_if_unused, with_retry_advice};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::display::or_nothing;
 use crate::format::json::{GroupRulesShape, GroupShape};
 use crate::format::number::Number;
-use crate::format::queue_rules::per_group;
+use crate::format::queue_rules::to_group_rule;
 use crate::jobs::groups::{GroupRuleChange, GroupRules};
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::QueueName;
@@ -42,7 +42,7 @@ pub struct GroupsArgs {
 }
 
 pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outcome {
-    let queue = args.reads.groups(&args.queue, args.limit, session)?;
+    let queue = args.reads.fetch_groups(&args.queue, args.limit, session)?;
     if session.json() {
         queue.busiest.iter().try_for_each(|group| out.json(&GroupShape::from(group)))?;
     } else {
@@ -53,9 +53,10 @@ pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outco
             Column::Left("BLOCKED-UNTIL"),
             Column::Left("GROUP"),
         ]);
-        let style = ListStyle::of_stdout();
+        let style = ListStyle::for_stdout();
         for group in &queue.busiest {
-            let until = group.held_until_ms.max(group.next_start_ms).map(|at| style.time(at));
+            let until =
+                group.held_until_ms.max(group.next_start_ms).map(|at| style.format_time(at));
             let (pending, running) = (group.pending.to_string(), group.running.to_string());
             table.row(vec![pending, running, or_nothing(until), group.name.to_string()]);
         }
@@ -80,18 +81,19 @@ struct ChangeShape<'a> {
 }
 
 /// Applies a limit or a rate to each group of a queue.
-pub(super) fn change(
+pub(super) fn change_group_rule(
     queue: &QueueName,
     change: QueueChange,
     ordered: bool,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let change = per_group(change, ordered).map_err(Failure::usage)?;
+    let change = to_group_rule(change, ordered).map_err(Failure::usage)?;
     let ends_order = matches!(change, GroupRuleChange::Limit(_)) && is_ordered(queue, session)?;
     let answer = session.client().change_group_rules(queue.clone(), change);
-    let changed =
-        session.told(answer, Effect::Writes).map_err(|failure| again(failure, session))?;
+    let changed = session
+        .told(answer, Effect::Writes)
+        .map_err(|failure| with_retry_advice(failure, session))?;
     let (pending, running) = (changed.pending, changed.running);
     if session.json() {
         let is_rate = matches!(change, GroupRuleChange::Rate(_));

@@ -61,7 +61,7 @@ impl InputsArgs {
     /// Returns whether `session` is denied the inputs of the job that the id names.
     pub(super) fn is_denied_to(&self, session: &Session) -> bool {
         let Some(Ok(&[id])) = self.id.as_ref().map(Named::whole) else { return false };
-        let read = Request::ReadInputs(ReadInputs::counting_purged(id));
+        let read = Request::ReadInputs(ReadInputs::for_purged_count(id));
         session.read_if_supported(read, None).is_err_and(|failure| failure.exit == Exit::Denied)
     }
 }
@@ -69,21 +69,21 @@ impl InputsArgs {
 pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcome {
     let (id, fence) = match &args.id {
         _ if args.is_for_own_job() => own_attempt("inputs").map(|(id, fence)| (id, Some(fence)))?,
-        Some(named) => (job_ids::to_see(named, session)?, None),
+        Some(named) => (job_ids::resolve_for_read(named, session)?, None),
         None => return Err(Failure::usage("this command does not run as a job: specify an ID")),
     };
-    Reading { session, partial: args.partial, is_for_own_job: fence.is_some() }
+    InputPrinter { session, partial: args.partial, is_for_own_job: fence.is_some() }
         .print(id, fence, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 
-struct Reading<'a> {
+struct InputPrinter<'a> {
     session: &'a Session,
     partial: bool,
     is_for_own_job: bool,
 }
 
-impl Reading<'_> {
+impl InputPrinter<'_> {
     /// Prints a job's inputs. If all of them are arrays, prints their elements, which are never
     /// arrays themselves.
     fn print(&self, id: JobId, fence: Option<Fence>, out: &mut Out) -> Result<(), Failure> {
@@ -155,8 +155,8 @@ impl Reading<'_> {
 
     fn read(&self, reader: &mut InputReader) -> Result<Option<Input>, Error> {
         match self.is_for_own_job {
-            true => self.session.until_decided(|| reader.next_blocking()),
-            false => self.session.across_outage((), |()| reader.next_blocking()),
+            true => self.session.retry_until_definite(|| reader.next_blocking()),
+            false => self.session.retry_across_outage((), |()| reader.next_blocking()),
         }
     }
 }

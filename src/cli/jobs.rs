@@ -81,7 +81,7 @@ pub struct ListArgs {
     pub tag: Option<Tag>,
 
     /// Only jobs whose command or UTF-8 payload contains this text, ignoring case.
-    #[arg(long, value_name = "TEXT", value_parser = text)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_text)]
     pub text: Option<String>,
 
     /// Only jobs submitted at or after this time.
@@ -154,14 +154,14 @@ pub struct CancelArgs {
 }
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    let record = args.reads.record(id, session.json(), session)?;
+    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
+    let record = args.reads.fetch_record(id, session.json(), session)?;
     if session.json() {
-        out.json(&JobShape::of_record(&record))?;
+        out.json(&JobShape::from_record(&record))?;
     } else {
         describe(&record.job, show::record_fields(&record, session), args.reads.when(), out)?;
         out.flush()?;
-        arrays::advice::point_to_elements(&record.job, session);
+        arrays::advice::print_elements_hint(&record.job, session);
     }
     out.flush().map(|()| Exit::Ok)
 }
@@ -184,7 +184,7 @@ pub fn table() -> Table {
 
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut table = table();
-    let reader = ListStyle::of_stdout();
+    let reader = ListStyle::for_stdout();
     let mut is_first = true;
     let next = pages(args, args.limit, session, |jobs| {
         if session.json() {
@@ -215,7 +215,8 @@ pub fn pages(
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
     let meta = meta_filter(&args.meta).map_err(Failure::usage)?;
-    let batch = args.batch.as_ref().map(|id| job_ids::one(id, Purpose::Look(args.reads), session));
+    let batch =
+        args.batch.as_ref().map(|id| job_ids::resolve_one(id, Purpose::Read(args.reads), session));
     let batch = batch.transpose()?;
     let mut seen = Seen::default();
     let next = loop {
@@ -258,7 +259,7 @@ pub fn pages(
     Ok(next)
 }
 
-fn text(text: &str) -> Result<String, String> {
+fn parse_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
@@ -272,14 +273,14 @@ pub(super) fn row(job: &JobView, reader: ListStyle) -> Vec<String> {
         or_nothing(job.worker.as_ref()),
         or_nothing(job.exit_code),
         or_nothing(job.progress.as_ref().map(|it| format!("{} %", it.percent))),
-        reader.time(job.created_ms),
-        reader.job(job),
+        reader.format_time(job.created_ms),
+        reader.format_job(job),
     ]
 }
 
 /// Runs `wait`, printing finished jobs in the order given.
 pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    let ids = job_ids::resolve_all(&args.ids, Purpose::Read(ReadArgs::default()), session)?;
     // Exit code 0 would hide a failed submit earlier in the pipeline.
     if ids.is_empty() {
         return Err(Failure::usage("there is no job to wait for"));
@@ -289,17 +290,17 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut seen = Exit::Ok;
     let collector = Collector::start(session, &ids, true, deadline);
     let followed =
-        arrays::to_follow(ids.get(..ASKED_AT_ONCE_MAX).unwrap_or(&ids), session, deadline);
+        arrays::arrays_to_follow(ids.get(..ASKED_AT_ONCE_MAX).unwrap_or(&ids), session, deadline);
     let follow = |at: usize| {
         if let Some(id) = ids.get(at).filter(|id| followed.contains(*id)) {
-            arrays::follow(*id, session, deadline);
+            arrays::follow_progress(*id, session, deadline);
         }
     };
     follow(0);
     let waited = show_all(&collector, |id, result| {
         match result {
             Ok(job) => {
-                if is_open(job) {
+                if is_unfinished(job) {
                     out_of_time(session, job).report();
                 }
                 if session.json() {
@@ -310,7 +311,7 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             Err(failure) => show_failed(id, failure, "refused", session, out)?,
         }
-        seen = worse(seen, exit_after(result));
+        seen = worse(seen, exit_for_result(result));
         out.flush()?;
         if let Ok(job) = result {
             arrays::summarize(job, session);
@@ -352,10 +353,10 @@ pub fn show_failed(
     out.line(&format!("{id}  {word}"))
 }
 
-fn exit_after(result: Result<&JobView, &Failure>) -> Exit {
+fn exit_for_result(result: Result<&JobView, &Failure>) -> Exit {
     match result {
         Ok(job) if job.status == Status::Completed => Exit::Ok,
-        Ok(job) if is_open(job) => Exit::Unknown,
+        Ok(job) if is_unfinished(job) => Exit::Unknown,
         Ok(_) => Exit::JobFailed,
         Err(failure) => failure.exit,
     }
@@ -377,11 +378,11 @@ pub(super) fn show_all(
     collector: &Collector,
     mut show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
 ) -> Outcome {
-    collector.complete();
+    collector.finish_adding();
     let mut exit = Exit::Ok;
     while let Some((id, result)) = collector.next()? {
         show(id, result.as_ref())?;
-        exit = worse(exit, exit_after(result.as_ref()));
+        exit = worse(exit, exit_for_result(result.as_ref()));
     }
     Ok(exit)
 }
@@ -393,7 +394,7 @@ pub fn wait_for_one(session: &Session, id: JobId, deadline: Deadline) -> Result<
     if job.status.is_final() { Ok(job) } else { Err(out_of_time(session, &job)) }
 }
 
-fn is_open(job: &JobView) -> bool {
+fn is_unfinished(job: &JobView) -> bool {
     !job.status.is_final()
 }
 
@@ -411,10 +412,10 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 }
 
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
+    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
     let results = session.cancel(&ids);
     let results =
-        results.inspect_err(|failure| name_unchanged(&ids, "cancelled", failure, session))?;
+        results.inspect_err(|failure| report_unchanged(&ids, "cancelled", failure, session))?;
     let results = results.into_iter().map(|result| result.map(Status::as_str));
     show_changed(ids.into_iter().zip(results), "not cancelled", session, out)
 }
@@ -442,7 +443,7 @@ pub(super) fn show_changed(
 }
 
 /// Reports what a failed operation means for each job. `done` is a word such as "cancelled".
-pub(super) fn name_unchanged(ids: &[JobId], done: &str, failure: &Failure, session: &Session) {
+pub(super) fn report_unchanged(ids: &[JobId], done: &str, failure: &Failure, session: &Session) {
     let program = session.program();
     for id in ids {
         if failure.exit == Exit::Unknown {
@@ -480,7 +481,7 @@ fn describe(
         ("progress", show::progress_in_words(job)),
         ("job", show::describe_body(job)),
     ];
-    show::fields(fields.into_iter().chain(options), out)?;
+    show::print_fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {
         out.line("what happened:")?;
         for (at, what) in show::in_words(job, when) {

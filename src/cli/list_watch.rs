@@ -13,10 +13,10 @@ use crate::clock;
 use crate::format::display::{moment, plain};
 
 /// Refresh interval.
-const PAUSE: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of rows reserved for the title, the table header, the "and more" line and the cursor.
-const ROWS_AROUND: usize = 4;
+const RESERVED_ROWS: usize = 4;
 
 /// Runs `list --watch` until a signal arrives or stdout closes. On a terminal, the command
 /// continues after a failed request.
@@ -31,26 +31,26 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
             table.write(out, true)?;
             out.line("")?;
             out.flush()?;
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REFRESH_INTERVAL);
         }
     }
     let _screen = Screen::enter()?;
     loop {
         let rows = screen::rows();
-        let room = rows.saturating_sub(ROWS_AROUND).max(1);
+        let room = rows.saturating_sub(RESERVED_ROWS).max(1);
         let limit = args.limit.min(u64::try_from(room).unwrap_or(u64::MAX));
         // Display the error and continue, because the user may be watching for an outage.
         let shown = fetch(args, limit, session);
-        out.bytes(self::shown(shown, rows)?.as_bytes())?;
+        out.bytes(render(shown, rows)?.as_bytes())?;
         out.flush()?;
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(REFRESH_INTERVAL);
     }
 }
 
 /// Fetches the list. Also returns whether there are more jobs.
 fn fetch(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
     let mut table = table();
-    let reader = ListStyle::of_stdout();
+    let reader = ListStyle::for_stdout();
     let next = pages(args, limit, session, |jobs| {
         jobs.iter().for_each(|job| table.row(row(job, reader)));
         Ok(())
@@ -59,7 +59,7 @@ fn fetch(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool)
 }
 
 /// Renders one screen.
-fn shown(shown: Result<(Table, bool), Failure>, rows: usize) -> Result<String, Failure> {
+fn render(shown: Result<(Table, bool), Failure>, rows: usize) -> Result<String, Failure> {
     let mut lines = vec![format!("{}, every second; ctrl-c to quit", moment(clock::wall()))];
     match shown {
         Ok((mut table, more)) => {

@@ -16,7 +16,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{Follower, Next, Position};
 use crate::client::output::Heard;
-use crate::format::display::{grouped, plain};
+use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::number::Number;
@@ -96,7 +96,7 @@ struct PartShape {
 /// an error only if `--timeout` is set.
 pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, is_full) = (&options.args, options.added.full);
-    let id = job_ids::to_see(&args.id, session)?;
+    let id = job_ids::resolve_for_read(&args.id, session)?;
     let mut printer =
         Printer { id, session, out, attempt: 0, unfinished: Vec::new(), is_array: None };
     if let Some(attempt) = options.added.attempt {
@@ -126,13 +126,15 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
         };
         knows_state = false;
         if is_full {
-            gaps.note(&event);
+            gaps.record(&event);
             if matches!(event, Heard::Lost { .. }) {
                 continue;
             }
         }
         match &mut follower {
-            Some(follower) => follower.pass(event.clone(), &mut |event| printer.show(&event))?,
+            Some(follower) => {
+                follower.handle_event(event.clone(), &mut |event| printer.show(&event))?
+            }
             None => printer.show(&event)?,
         }
         if let Heard::Over(status) = event {
@@ -141,7 +143,7 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
                 let hint = "The rest is no longer stored, or its worker is not running.";
                 return Err(Failure::other("the output is incomplete").hint(hint));
             }
-            return Ok(if args.follow { exit_of(status) } else { Exit::Ok });
+            return Ok(if args.follow { exit_for_status(status) } else { Exit::Ok });
         }
     }
 }
@@ -154,7 +156,7 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
     let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
     let mut all = past.chain(last.map(|fence| (job.attempt, fence, job.worker.clone())));
     let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
-        advice::point_to_elements(&job, session);
+        advice::print_elements_hint(&job, session);
         let text = format!("job {id} has no record of attempt {attempt}");
         return Err(Failure::new(Exit::NotFound, text)
             .hint(format!("To list its latest attempts: {} show {id}", session.program())));
@@ -194,7 +196,7 @@ struct Printer<'a> {
     out: &'a mut Out,
     /// The number of the current attempt, or 0.
     attempt: u32,
-    /// See [`printed_part`].
+    /// See [`output_json_part`].
     unfinished: Vec<u8>,
     /// Looked up only for a job that has no attempt.
     is_array: Option<bool>,
@@ -205,7 +207,7 @@ impl Printer<'_> {
     fn announce_if_array(&mut self) -> bool {
         *self.is_array.get_or_insert_with(|| {
             let arrays = advice::arrays_among(&[self.id], self.session);
-            arrays.iter().for_each(|array| advice::point_to_elements(array, self.session));
+            arrays.iter().for_each(|array| advice::print_elements_hint(array, self.session));
             !arrays.is_empty()
         })
     }
@@ -217,7 +219,8 @@ impl Printer<'_> {
             return self.print(event);
         }
         let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
-        let outage = is_unavailable.then(|| out_of_contact(self.id, self.session)).flatten();
+        let outage =
+            is_unavailable.then(|| unreachable_worker_notice(self.id, self.session)).flatten();
         if let Some(text) = outage.or_else(|| notice(event, self.attempt)) {
             narrate(&format!("raftq: {text}"));
         }
@@ -226,14 +229,14 @@ impl Printer<'_> {
 
     fn print(&mut self, event: &Heard) -> Result<(), Failure> {
         let is_json = self.session.json();
-        if is_json && let Some(part) = printed_part(&mut self.unfinished, event, self.attempt) {
+        if is_json && let Some(part) = output_json_part(&mut self.unfinished, event, self.attempt) {
             self.out.json(&part)?;
         }
         if let Heard::Attempt { attempt, .. } = event {
             self.attempt = *attempt;
         }
         if is_json {
-            if let Some(part) = part(event, self.attempt) {
+            if let Some(part) = json_part(event, self.attempt) {
                 self.out.json(&part)?;
             }
         } else if let Heard::Bytes(bytes) = event {
@@ -252,7 +255,7 @@ struct Gaps {
 }
 
 impl Gaps {
-    fn note(&mut self, event: &Heard) {
+    fn record(&mut self, event: &Heard) {
         match event {
             Heard::Attempt { .. } => *self = Self::default(),
             Heard::Dropped(count) => self.dropped_bytes += count,
@@ -268,7 +271,7 @@ impl Gaps {
             return Err(Failure::other(text).hint(hint));
         }
         if self.dropped_bytes > 0 {
-            let count = grouped(self.dropped_bytes);
+            let count = with_thousands_separators(self.dropped_bytes);
             let hint = "A worker deletes output at --output-keep, or if its disk fills.";
             let text = format!("{count} bytes of the output are no longer stored");
             return Err(Failure::other(text).hint(hint));
@@ -278,7 +281,7 @@ impl Gaps {
 }
 
 /// Returns a notice if the job's output is unavailable because its attempt is detached.
-fn out_of_contact(id: JobId, session: &Session) -> Option<String> {
+fn unreachable_worker_notice(id: JobId, session: &Session) -> Option<String> {
     let (worker, program) = (leases::detached_from(id, session)?, session.program());
     Some(format!("no live output while worker {worker} is out of contact; see {program} why {id}"))
 }
@@ -296,7 +299,9 @@ fn notice(event: &Heard, before: u32) -> Option<String> {
         Heard::Later => Some(
             "the worker sends no live output: this job's output appears when it finishes".into(),
         ),
-        Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
+        Heard::Dropped(count) => {
+            Some(format!("... {} bytes dropped", with_thousands_separators(*count)))
+        }
         Heard::End => {
             Some("only a part is kept (see logs --full, and submit --keep-output):".into())
         }
@@ -311,7 +316,7 @@ fn notice(event: &Heard, before: u32) -> Option<String> {
 
 /// Builds the JSON object for output. An incomplete UTF-8 character (up to 3 bytes) is kept in
 /// `unfinished` for the next call.
-fn printed_part(unfinished: &mut Vec<u8>, event: &Heard, attempt: u32) -> Option<PartShape> {
+fn output_json_part(unfinished: &mut Vec<u8>, event: &Heard, attempt: u32) -> Option<PartShape> {
     let mut bytes = std::mem::take(unfinished);
     if let Heard::Bytes(more) = event {
         bytes.extend_from_slice(more);
@@ -328,7 +333,7 @@ fn printed_part(unfinished: &mut Vec<u8>, event: &Heard, attempt: u32) -> Option
     })
 }
 
-fn part(event: &Heard, attempt: u32) -> Option<PartShape> {
+fn json_part(event: &Heard, attempt: u32) -> Option<PartShape> {
     let part = PartShape { attempt, ..PartShape::default() };
     match event {
         Heard::Attempt { fence, worker, .. } => Some(PartShape {
@@ -342,7 +347,7 @@ fn part(event: &Heard, attempt: u32) -> Option<PartShape> {
     }
 }
 
-fn exit_of(status: Status) -> Exit {
+fn exit_for_status(status: Status) -> Exit {
     match status {
         Status::Completed => Exit::Ok,
         Status::Failed | Status::Cancelled => Exit::JobFailed,
@@ -359,7 +364,7 @@ mod tests {
     fn partial_character_is_buffered() {
         let mut unfinished = Vec::new();
         let mut hear = |event| {
-            printed_part(&mut unfinished, &event, 1)
+            output_json_part(&mut unfinished, &event, 1)
                 .map(|it| (it.output.unwrap(), it.output_base64))
         };
         assert_eq!(hear(Heard::Bytes(b"caf\xc3"[..].into())), Some(("caf".into(), None)));
@@ -374,6 +379,9 @@ mod tests {
     #[test]
     fn numbers_are_grouped_by_three_digits() {
         let counts = [0, 999, 1000, 12_345, 1_234_567];
-        assert_eq!(counts.map(grouped), ["0", "999", "1,000", "12,345", "1,234,567"]);
+        assert_eq!(
+            counts.map(with_thousands_separators),
+            ["0", "999", "1,000", "12,345", "1,234,567"]
+        );
     }
 }

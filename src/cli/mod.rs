@@ -288,7 +288,9 @@ enum MainCommand {
 /// Runs a subcommand, and returns its exit code.
 fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
-    let session = || open_in_job(cli).map_or_else(|| open(cli), Ok).inspect(Session::await_leader);
+    let session = || {
+        open_job_session(cli).map_or_else(|| open_session(cli), Ok).inspect(Session::await_leader)
+    };
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
         MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
@@ -296,7 +298,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
             return dev::run(args, target(cli).ok(), cli.global.timeout, json);
         }
         MainCommand::Run(args) => return foreground::run(args, &session()?, out),
-        MainCommand::Step(args) => return checkpoints::step(args, &session()?, out),
+        MainCommand::Step(args) => return checkpoints::run_step(args, &session()?, out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
@@ -307,15 +309,15 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
             })));
         }
         MainCommand::Auth(args) => token::auth(args, &session()?, out),
-        MainCommand::Backup(args) => backup::run(args, || open(cli), json, out),
+        MainCommand::Backup(args) => backup::run(args, || open_session(cli), json, out),
         MainCommand::Batch(args) => batches::run(args, &session()?, out),
-        MainCommand::Bench(args) => bench::run(args, || open(cli), json, out),
+        MainCommand::Bench(args) => bench::run(args, || open_session(cli), json, out),
         MainCommand::Cancel(args) => jobs::cancel(args, &session()?, out),
         #[cfg(feature = "tls")]
         MainCommand::Cert(args) => cert::run(args, out),
         MainCommand::Cluster(args) => cluster::run(args, &session()?, out),
         MainCommand::Cron(args) => cron::execute(&args.verb, &session()?, out),
-        MainCommand::Cursor(args) => checkpoints::cursor(args, &session()?, out),
+        MainCommand::Cursor(args) => checkpoints::run_cursor(args, &session()?, out),
         MainCommand::Dead(args) => dead::run(args, &session()?, out),
         MainCommand::Doctor(args) => doctor::run(args, json, out),
         MainCommand::Get(args) => jobs::get(args, &session()?, out),
@@ -344,7 +346,9 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
             }
             placement.require_csv(args)?;
             match args.source() {
-                Some(file) => submit::batch::run_placed(file, args, placement, &session()?, out),
+                Some(file) => {
+                    submit::batch::run_with_placement(file, args, placement, &session()?, out)
+                }
                 None => submit::run(args, &session()?, out),
             }
         }
@@ -362,13 +366,14 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
 }
 
 /// Creates a session. It connects at its first request.
-fn open(cli: &CommandLine) -> Result<Session, Failure> {
-    Ok(Session::open(target(cli)?, cli.global.timeout, cli.global.json)?.inside(waiting_job(cli)))
+fn open_session(cli: &CommandLine) -> Result<Session, Failure> {
+    Ok(Session::open(target(cli)?, cli.global.timeout, cli.global.json)?
+        .inside_job(enclosing_job(cli)))
 }
 
 /// Opens a session with the job token if this process is inside a job and the token allows the
 /// subcommand. Other credentials take precedence if they reveal more job details.
-fn open_in_job(cli: &CommandLine) -> Option<Session> {
+fn open_job_session(cli: &CommandLine) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
         MainCommand::Progress(_)
@@ -385,7 +390,8 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
         _ => return None,
     };
     let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
-    let session = Session::of_job(&ids, waiting_job(cli), cli.global.timeout, cli.global.json)?;
+    let session =
+        Session::with_job_token(&ids, enclosing_job(cli), cli.global.timeout, cli.global.json)?;
     let is_allowed = |other: Session| {
         if let MainCommand::Inputs(args) = &cli.verb {
             !args.is_denied_to(&other)
@@ -393,13 +399,13 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
             !other.is_denied(&ids)
         }
     };
-    let has_other = shows_details && open(cli).is_ok_and(is_allowed);
+    let has_other = shows_details && open_session(cli).is_ok_and(is_allowed);
     (!has_other).then_some(session)
 }
 
 /// Returns the job that runs this process, if the subcommand handles other jobs of its cluster.
 /// Such a subcommand waits out an outage.
-fn waiting_job(cli: &CommandLine) -> Option<JobId> {
+fn enclosing_job(cli: &CommandLine) -> Option<JobId> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job may be checking on the cluster")]
     let waits = match &cli.verb {
         MainCommand::Get(GetArgs { reads, .. })

@@ -80,13 +80,13 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
     }
     let (job, fence) = own_attempt("progress")?;
     let report = ProgressReport { job, fence, percent: args.percent, note };
-    session.told(session.advise(Request::ReportProgress(report)), Effect::Writes)?;
+    session.told(session.send_advisory(Request::ReportProgress(report)), Effect::Writes)?;
     Ok(Exit::Ok)
 }
 
 pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
-    let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
-    advice::point_to_elements(&job, session);
+    let job = session.get(job_ids::resolve_for_read(&options.args.id, session)?)?;
+    advice::print_elements_hint(&job, session);
     match job.status {
         Status::Completed if job.is_stdout_cut() && !options.added.partial => {
             print_long_result(&job, session, out)
@@ -137,7 +137,7 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
         Ok(()) => Ok(Exit::Ok),
         Err(CopyError::Write(failure)) => Err(failure),
         Err(CopyError::Incomplete(why)) => {
-            Err(whole_output::incomplete(job, &why, session).hint(hint))
+            Err(whole_output::incomplete_error(job, &why, session).hint(hint))
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::purge_preview::{Purge, PurgeFlags};
-use crate::cli::support::queue_advice::{again, warn_if_unused};
+use crate::cli::support::queue_advice::{warn_if_unused, with_retry_advice};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
@@ -211,7 +211,7 @@ impl RetainArgs {
 
 impl QueueCommand {
     /// Returns whether the subcommand is read-only.
-    pub(crate) fn is_shown(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         matches!(self, Self::List(_) | Self::Groups(_))
     }
 }
@@ -220,16 +220,20 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
     match verb {
         QueueCommand::List(args) => list(args, session, out),
         QueueCommand::Groups(args) => groups::list(args, session, out),
-        QueueCommand::Pause(args) => change(&args.queue, QueueChange::Pause, session, out),
-        QueueCommand::Resume(args) => change(&args.queue, QueueChange::Resume, session, out),
+        QueueCommand::Pause(args) => {
+            change_queue_rule(&args.queue, QueueChange::Pause, session, out)
+        }
+        QueueCommand::Resume(args) => {
+            change_queue_rule(&args.queue, QueueChange::Resume, session, out)
+        }
         QueueCommand::Limit(args) if args.per_group => {
-            groups::change(&args.queue, args.limit, args.ordered, session, out)
+            groups::change_group_rule(&args.queue, args.limit, args.ordered, session, out)
         }
         QueueCommand::Rate(args) if args.per_group => {
-            groups::change(&args.queue, args.rate, false, session, out)
+            groups::change_group_rule(&args.queue, args.rate, false, session, out)
         }
-        QueueCommand::Limit(args) => change(&args.queue, args.limit, session, out),
-        QueueCommand::Rate(args) => change(&args.queue, args.rate, session, out),
+        QueueCommand::Limit(args) => change_queue_rule(&args.queue, args.limit, session, out),
+        QueueCommand::Rate(args) => change_queue_rule(&args.queue, args.rate, session, out),
         QueueCommand::Retain(options) => retain(&options.args, *options.purge, session, out),
         QueueCommand::Drain(args) => drain(args, session, out),
     }
@@ -257,9 +261,9 @@ fn retain(args: &RetainArgs, flags: PurgeFlags, session: &Session, out: &mut Out
         }
         return out.flush().map(|()| Exit::Ok);
     }
-    let Some(rule) = rule else { return change(queue, asked, session, out) };
+    let Some(rule) = rule else { return change_queue_rule(queue, asked, session, out) };
     let purge = flags.confirm(preview())?;
-    let exit = change(queue, asked, session, out)?;
+    let exit = change_queue_rule(queue, asked, session, out)?;
     purge.into_iter().for_each(Purge::report);
     limits::warn_if_overridden(&rule, session);
     Ok(exit)
@@ -267,7 +271,7 @@ fn retain(args: &RetainArgs, flags: PurgeFlags, session: &Session, out: &mut Out
 
 fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
     let queues = args.reads.queues(session)?;
-    let mut queues = queues.iter().zip(args.reads.group_rules(&queues, session)?);
+    let mut queues = queues.iter().zip(args.reads.fetch_group_rules(&queues, session)?);
     if session.json() {
         queues.try_for_each(|(queue, per_group)| out.json(&QueueShape::new(queue, per_group)))?;
         return out.flush().map(|()| Exit::Ok);
@@ -313,8 +317,15 @@ struct ChangeShape<'a> {
     running: Number,
 }
 
-fn change(queue: &QueueName, change: QueueChange, session: &Session, out: &mut Out) -> Outcome {
-    let changed = session.change_queue(queue, change).map_err(|failure| again(failure, session))?;
+fn change_queue_rule(
+    queue: &QueueName,
+    change: QueueChange,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let changed = session
+        .change_queue(queue, change)
+        .map_err(|failure| with_retry_advice(failure, session))?;
     show_change(queue, change, changed, session, out)?;
     warn_unknown(queue, change, changed, session);
     Ok(Exit::Ok)
@@ -380,7 +391,9 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let change = QueueChange::Drain;
     let queue = &args.queue;
-    let changed = session.change_queue(queue, change).map_err(|failure| again(failure, session))?;
+    let changed = session
+        .change_queue(queue, change)
+        .map_err(|failure| with_retry_advice(failure, session))?;
     show_change(queue, change, changed, session, out)?;
     if !args.wait && !io::stderr().is_terminal() {
         warn_unknown(queue, change, changed, session);
@@ -430,7 +443,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(failure) => return Err(failure),
         }
         if left > 0 {
-            changes.pause(session, deadline);
+            changes.wait_for_change(session, deadline);
         }
     }
     drop(progress);

@@ -31,7 +31,7 @@ use crate::worker::proc::ignores_signal;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     reset_inherited_signals();
     let args: Vec<OsString> = args.into_iter().collect();
-    if let Some(code) = container_init::run_if_first(&args, CommandLine::command) {
+    if let Some(code) = container_init::run_if_pid_1(&args, CommandLine::command) {
         return code;
     }
     let args = flags::expand(args, CommandLine::command);
@@ -49,13 +49,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
     ignore_reloads_inside_job(&cli.verb);
-    note_request_timeout(&cli.verb, &args);
+    warn_about_request_timeout(&cli.verb, &args);
     start_logging(log_level(&cli.verb));
     limit_executor(&cli.verb);
     let code = match dispatch(&cli) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
-        Err(failure) if failure.is_unread && is_shown(&cli.verb) => Exit::Ok.code(),
+        Err(failure) if failure.is_unread && is_read_only(&cli.verb) => Exit::Ok.code(),
         Err(failure) => {
             failure.report();
             failure.exit.code()
@@ -102,7 +102,7 @@ fn limit_executor(verb: &MainCommand) {
 fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
     let matches = match_new_job(args)
         .map_or_else(|| CommandLine::command().try_get_matches_from(args), Ok)
-        .map_err(|error| help::improve(error, args, CommandLine::command()))?;
+        .map_err(|error| help::improve_error(error, args, CommandLine::command()))?;
     warn_about_needs(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
@@ -121,7 +121,7 @@ fn match_new_job(args: &[OsString]) -> Option<ArgMatches> {
 }
 
 /// Prints a note if `--timeout` stands among the options of a new job, which it does not limit.
-fn note_request_timeout(verb: &MainCommand, args: &[OsString]) {
+fn warn_about_request_timeout(verb: &MainCommand, args: &[OsString]) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others wait, or create no job")]
     let (name, job) = match verb {
         MainCommand::Submit(submit) if !submit.args.wait => ("submit", &submit.args.options),
@@ -144,7 +144,7 @@ fn note_request_timeout(verb: &MainCommand, args: &[OsString]) {
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.
 #[expect(clippy::wildcard_enum_match_arm, reason = "by default, lost output is an error")]
-fn is_shown(verb: &MainCommand) -> bool {
+fn is_read_only(verb: &MainCommand) -> bool {
     match verb {
         MainCommand::Get(_)
         | MainCommand::List(_)
@@ -159,9 +159,9 @@ fn is_shown(verb: &MainCommand) -> bool {
         | MainCommand::Doctor(_) => true,
         MainCommand::Cluster(args) => args.is_shown(),
         MainCommand::Dead(args) => args.is_shown(),
-        MainCommand::Queue(options) => options.verb.is_shown(),
+        MainCommand::Queue(options) => options.verb.is_read_only(),
         MainCommand::Worker(options) => options.args.is_shown(),
-        MainCommand::Cron(options) => options.verb.is_shown(),
+        MainCommand::Cron(options) => options.verb.is_read_only(),
         MainCommand::Batch(args) => args.is_shown(),
         MainCommand::Token(args) => args.is_shown(),
         MainCommand::Auth(args) => args.verb.is_none(),

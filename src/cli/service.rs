@@ -58,8 +58,8 @@ pub(super) fn run(
             return health(target, timeout.unwrap_or(REQUEST_TIMEOUT), json, out);
         }
         ServiceVerb::Config(args) => config::run(args, grammar, json, out),
-        ServiceVerb::Man { dir } => man::pages(grammar, dir),
-        ServiceVerb::Completions { shell } => man::completions(&grammar, *shell, out),
+        ServiceVerb::Man { dir } => man::write_man_pages(grammar, dir),
+        ServiceVerb::Completions { shell } => man::print_completions(&grammar, *shell, out),
     };
     shown.or_else(|failure| if failure.is_unread { Ok(Exit::Ok) } else { Err(failure) })
 }

@@ -68,8 +68,8 @@ pub struct ShowArgs {
 }
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    show_record(&args.reads.record(id, true, session)?, args.reads.when(), session, out)
+    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
+    show_record(&args.reads.fetch_record(id, true, session)?, args.reads.when(), session, out)
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
@@ -80,7 +80,7 @@ pub(crate) fn show_record(
     out: &mut Out,
 ) -> Outcome {
     if session.json() {
-        out.json(&JobShape::of_record(record))?;
+        out.json(&JobShape::from_record(record))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let job = &record.job;
@@ -91,7 +91,7 @@ pub(crate) fn show_record(
         ("progress", progress_in_words(job)),
         ("job", describe_body(job)),
     ];
-    self::fields(fields.into_iter().chain(record_fields(record, session)), out)?;
+    print_fields(fields.into_iter().chain(record_fields(record, session)), out)?;
     out.line("")?;
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
@@ -105,7 +105,7 @@ pub(crate) fn show_record(
     if when == "now" {
         arrays::summarize(job, session);
     }
-    arrays::advice::point_to_elements(job, session);
+    arrays::advice::print_elements_hint(job, session);
     Ok(Exit::Ok)
 }
 
@@ -216,10 +216,12 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let after: Vec<String> = options.after.in_order().map(|id| id.to_string()).collect();
     let after = match after.as_slice() {
         [] => String::new(),
-        ids => format!("{}{}", ids.join(", "), if_failed(options)),
+        ids => format!("{}{}", ids.join(", "), describe_failure_policy(options)),
     };
     let in_batch = options.batch.map(|id| id.to_string()).unwrap_or_default();
-    let of = |members: Members| format!("{}{}", members_in_words(&members), if_failed(options));
+    let of = |members: Members| {
+        format!("{}{}", members_in_words(&members), describe_failure_policy(options))
+    };
     let batch = job.members.map(of).unwrap_or_default();
     let unique = match (&options.unique, options.unique_for_ms) {
         (None, _) => String::new(),
@@ -231,8 +233,8 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     };
     let interrupted = match (job.interrupted, options.interruptions) {
         (0, None) => String::new(),
-        (count, None) => times(count),
-        (count, Some(max)) => format!("{}, {max} allowed", times(count)),
+        (count, None) => format_times(count),
+        (count, Some(max)) => format!("{}, {max} allowed", format_times(count)),
     };
     let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
     let final_codes = match setup.final_codes.is_empty() {
@@ -348,7 +350,7 @@ fn options_and_lease(
     words
 }
 
-fn times(count: u32) -> String {
+fn format_times(count: u32) -> String {
     match count {
         0 => "never".into(),
         1 => "once".into(),
@@ -357,7 +359,7 @@ fn times(count: u32) -> String {
 }
 
 /// Describes what happens when a dependency fails, unless that is the default.
-fn if_failed(options: &Options) -> &'static str {
+fn describe_failure_policy(options: &Options) -> &'static str {
     match options.if_failed() {
         AfterFailed::Fail if options.hold => "; it fails if one of them fails",
         AfterFailed::Run if options.hold => "",
@@ -404,7 +406,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
                 let begin =
                     asked_until(job).map(|until| format!(", to start at {}", moment(until)));
                 lines.push((at(at_ms), format!("submitted{}", begin.unwrap_or_default())));
-                lines.extend(forgotten(job));
+                lines.extend(omitted_attempts_field(job));
             }
             // The start time appears on the submit line, because it may be later than the job's
             // end.
@@ -419,7 +421,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
                 note,
                 ..
             } => {
-                let ending = ending(exit_code, error.or(note).as_deref());
+                let ending = format_outcome(exit_code, error.or(note).as_deref());
                 if let (Some(worker), Some(started)) = (worker, started_ms) {
                     lines.push((at(started), format!("attempt {attempt} begins on {worker}")));
                     if let Some(ended) = ended_ms {
@@ -450,7 +452,11 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
             Event::Ended { at_ms, status } => {
                 // Do not repeat the last attempt's error.
                 let was_said = lines_at_error == Some(lines.len());
-                let why = if was_said { String::new() } else { ending(None, job.error.as_deref()) };
+                let why = if was_said {
+                    String::new()
+                } else {
+                    format_outcome(None, job.error.as_deref())
+                };
                 lines.push((at(at_ms), format!("{status}{why}")));
             }
         }
@@ -461,7 +467,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
     lines
 }
 
-fn forgotten(job: &JobView) -> Option<(String, String)> {
+fn omitted_attempts_field(job: &JobView) -> Option<(String, String)> {
     let first = job.past.first()?.attempt;
     let what = match first {
         0 | 1 => return None,
@@ -473,25 +479,25 @@ fn forgotten(job: &JobView) -> Option<(String, String)> {
 
 /// Returns whether `error` already contains the exit code. A node's worker puts the code before the
 /// first semicolon.
-fn names_code(error: &str, code: Option<i32>) -> bool {
+fn mentions_exit_code(error: &str, code: Option<i32>) -> bool {
     let first = error.split(';').next().unwrap_or_default();
     code.is_some_and(|code| phrases::ends_with_code(first, code))
 }
 
 /// Formats how an attempt ended, with a leading colon. The exit code appears only once.
-fn ending(exit_code: Option<i32>, error: Option<&str>) -> String {
+fn format_outcome(exit_code: Option<i32>, error: Option<&str>) -> String {
     let code = exit_code.map(|code| format!("exit code {code}"));
     match (code, error.filter(|error| !error.is_empty())) {
         (None, None) => String::new(),
         (Some(code), None) => format!(": {code}"),
         (None, Some(error)) => format!(": {error}"),
-        (Some(_), Some(error)) if names_code(error, exit_code) => format!(": {error}"),
+        (Some(_), Some(error)) if mentions_exit_code(error, exit_code) => format!(": {error}"),
         (Some(code), Some(error)) => format!(": {code}, {error}"),
     }
 }
 
 /// Prints one line for each field that has a value.
-pub(super) fn fields(
+pub(super) fn print_fields(
     fields: impl IntoIterator<Item = (&'static str, String)>,
     out: &mut Out,
 ) -> Result<(), Failure> {

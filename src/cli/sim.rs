@@ -31,7 +31,7 @@ of stdout is the hash of that history. If a check fails, the simulator prints a 
 replays the failure, lists the few faults that are needed to cause it, and exits with code 1.";
 
 /// Interval between progress reports.
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -127,7 +127,7 @@ impl SimArgs {
     }
 
     /// Returns the command line that replays a seed.
-    fn again(&self, seed: u64) -> String {
+    fn replay_command(&self, seed: u64) -> String {
         let names: Vec<String> = self
             .faults
             .iter()
@@ -144,7 +144,7 @@ impl SimArgs {
             line += &format!(" --world {world}");
         }
         if let Some(only) = &self.only {
-            line += &format!(" --only {}", list(only.iter()));
+            line += &format!(" --only {}", format_list(only.iter()));
         }
         #[cfg(debug_assertions)]
         if let Some(bug) = &self.bug {
@@ -154,7 +154,7 @@ impl SimArgs {
     }
 }
 
-fn list<T: ToString>(numbers: impl Iterator<Item = T>) -> String {
+fn format_list<T: ToString>(numbers: impl Iterator<Item = T>) -> String {
     numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(",")
 }
 
@@ -206,7 +206,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     for seed in first..first.saturating_add(args.seeds) {
         let setup = args.setup(seed);
         let mut progress = Progress::new(seed, args.minutes);
-        let again = args.again(seed);
+        let again = args.replay_command(seed);
         let result = setup.run_counting_leases(&mut |world, sum| {
             REPLAY_COMMAND.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&again);
             progress.print_if_due(world, sum);
@@ -216,17 +216,17 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
                 progress.end(&report, leases);
                 print_report(seed, &report, leases, json, out)?;
                 if let Some(path) = &args.state {
-                    add(&mut sums, seed, &report, leases);
+                    add_to_totals(&mut sums, seed, &report, leases);
                     write_state(path, &sums)?;
                 }
             }
-            Err(failure) => return broken(args, &setup, &failure, json, out),
+            Err(failure) => return report_failure(args, &setup, &failure, json, out),
         }
     }
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
+fn statistics(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -278,14 +278,14 @@ fn print_report(
     let mut object = serde_json::Map::new();
     object.insert("seed".into(), json!(seed));
     object.insert("hash".into(), json!(hash));
-    for (name, value) in figures(report, leases) {
+    for (name, value) in statistics(report, leases) {
         object.insert(name.into(), json!(value));
     }
     out.line(&Value::Object(object).to_string())
 }
 
 /// Reports a failed check and the faults that cause it.
-fn broken(
+fn report_failure(
     args: &SimArgs,
     setup: &Setup,
     failure: &runner::Failure,
@@ -293,7 +293,7 @@ fn broken(
     out: &mut Out,
 ) -> Outcome {
     let runner::Failure { world, broken } = failure;
-    let again = args.again(setup.seed);
+    let again = args.replay_command(setup.seed);
     narrate(&format!("BROKEN in world {world} of seed {}: {broken}\nagain: {again}", setup.seed));
     let mut object = json!({
         "seed": setup.seed, "world": world, "broken": broken.what, "at_ms": broken.at_ms, "again": again,
@@ -307,10 +307,10 @@ fn broken(
             narrate("The failure did not reproduce on its own, which is a bug in the simulator.")
         }
         Some((faults, last)) => {
-            let only = list(faults.iter().map(|fault| fault.id));
+            let only = format_list(faults.iter().map(|fault| fault.id));
             let only = if only.is_empty() { "0".to_string() } else { only };
             let shrunk = SimArgs { world: Some(*world), only: None, ..args.clone() };
-            let line = format!("{} --only {only}", shrunk.again(setup.seed));
+            let line = format!("{} --only {only}", shrunk.replay_command(setup.seed));
             narrate(&format!("It takes {} faults:", faults.len()));
             faults.iter().for_each(|fault| narrate(&fault.to_string()));
             narrate(&format!("and then: {last}\nagain: {line}"));
@@ -341,18 +341,18 @@ fn report_violation(
 struct Progress {
     seed: u64,
     minutes: u64,
-    began: Duration,
+    started_at: Duration,
     printed_at: Duration,
 }
 
 impl Progress {
     fn new(seed: u64, minutes: u64) -> Self {
-        Self { seed, minutes, began: clock::thread_cpu(), printed_at: clock::monotonic() }
+        Self { seed, minutes, started_at: clock::thread_cpu(), printed_at: clock::monotonic() }
     }
 
     fn print_if_due(&mut self, world: u64, sum: &Report) {
         let now = clock::monotonic();
-        if now.saturating_sub(self.printed_at) >= PROGRESS_EVERY {
+        if now.saturating_sub(self.printed_at) >= PROGRESS_INTERVAL {
             self.printed_at = now;
             narrate(&format!("seed {}, world {world}: {}", self.seed, self.text(sum)));
         }
@@ -370,7 +370,7 @@ impl Progress {
     }
 
     fn text(&self, sum: &Report) -> String {
-        let cpu = clock::thread_cpu().saturating_sub(self.began);
+        let cpu = clock::thread_cpu().saturating_sub(self.started_at);
         let speed = u128::from(sum.simulated_ms) / cpu.as_millis().max(1);
         format!(
             "{} of {} min, {speed} simulated s per CPU s; {} events, {} faults, {} starts, {} snapshots received, {} \
@@ -390,10 +390,15 @@ impl Progress {
     }
 }
 
-fn add(sums: &mut BTreeMap<String, u64>, seed: u64, report: &Report, leases: LeaseCounts) {
+fn add_to_totals(
+    sums: &mut BTreeMap<String, u64>,
+    seed: u64,
+    report: &Report,
+    leases: LeaseCounts,
+) {
     sums.insert("next_seed".into(), seed + 1);
     *sums.entry("seeds_done".into()).or_default() += 1;
-    for (name, value) in figures(report, leases) {
+    for (name, value) in statistics(report, leases) {
         *sums.entry(name.into()).or_default() += value;
     }
 }
@@ -402,14 +407,14 @@ fn read_state(path: &Path) -> Result<BTreeMap<String, u64>, Failure> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        Err(error) => return Err(Failure::at(path, error)),
+        Err(error) => return Err(Failure::at_path(path, error)),
     };
-    serde_json::from_slice(&bytes).map_err(|error| Failure::at(path, error))
+    serde_json::from_slice(&bytes).map_err(|error| Failure::at_path(path, error))
 }
 
 fn write_state(path: &Path, sums: &BTreeMap<String, u64>) -> Result<(), Failure> {
-    let text = serde_json::to_string_pretty(sums).map_err(|error| Failure::at(path, error))?;
+    let text = serde_json::to_string_pretty(sums).map_err(|error| Failure::at_path(path, error))?;
     let aside = path.with_extension("tmp");
-    fs::write(&aside, text + "\n").map_err(|error| Failure::at(&aside, error))?;
-    fs::rename(&aside, path).map_err(|error| Failure::at(path, error))
+    fs::write(&aside, text + "\n").map_err(|error| Failure::at_path(&aside, error))?;
+    fs::rename(&aside, path).map_err(|error| Failure::at_path(path, error))
 }

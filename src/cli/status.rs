@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::arrays::counts;
+use crate::cli::arrays::element_counts;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
-use crate::cli::support::session::{Session, each};
+use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::job_references::Named;
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::jobs::job::{JobView, Status};
@@ -30,13 +30,13 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    let ids = job_ids::resolve_all(&args.ids, Purpose::Read(ReadArgs::default()), session)?;
     let mut exit = Exit::Ok;
     for part in ids.chunks(ASKED_AT_ONCE_MAX) {
         let jobs =
             session.told(session.client().wait(part, Some(Duration::ZERO)), Effect::Reads)?;
         for (&id, job) in part.iter().zip(jobs) {
-            match each(job, Effect::Reads) {
+            match convert_item_result(job, Effect::Reads) {
                 Ok(job) => {
                     let word = status_of(&job, session)?.as_str();
                     match session.json() {
@@ -60,7 +60,7 @@ pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcom
 
 /// Returns a job's status. An array's own job never runs, but the array does while an element runs.
 fn status_of(job: &JobView, session: &Session) -> Result<Status, Failure> {
-    if job.status.is_final() || counts(job).is_none_or(|(members, _)| members.open == 0) {
+    if job.status.is_final() || element_counts(job).is_none_or(|(members, _)| members.open == 0) {
         return Ok(job.status);
     }
     let (batch, status) = (Some(job.id), Some(Status::Running));

@@ -140,7 +140,7 @@ pub fn run(args: &TokenArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             Ok(Exit::Ok)
         }
-        TokenVerb::Roles => roles(out),
+        TokenVerb::Roles => print_roles(out),
     }
 }
 
@@ -212,7 +212,7 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Prints the permissions of each role, from the table that enforces them.
-fn roles(out: &mut Out) -> Outcome {
+fn print_roles(out: &mut Out) -> Outcome {
     let heads = Role::ALL.map(|role| Column::Left(role.as_str()));
     let mut table = Table::new(&[&[Column::Left("MAY")][..], &heads].concat());
     for right in Right::ALL {

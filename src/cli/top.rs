@@ -30,10 +30,10 @@ use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
 
 /// Refresh interval.
-const PAUSE: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum time that the first screen waits for earlier events, if stdout is not a terminal.
-const CATCH_UP_TIME: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause before a failed watch is retried.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ const RUNNING_MAX: u32 = 50;
 const LINES_MAX: usize = 50;
 
 /// Number of rows reserved for headers, blank lines, the oldest job and failures.
-const ROWS_AROUND: usize = 18;
+const RESERVED_ROWS: usize = 18;
 
 /// Options of `top`.
 #[derive(Clone, Debug, Args)]
@@ -82,7 +82,7 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
     // The thread has nothing to save, so it is not joined.
     std::thread::Builder::new()
         .name("top watch".into())
-        .spawn(move || follow(&mut watcher, present, &shared_seen, catching_up))
+        .spawn(move || follow_changes(&mut watcher, present, &shared_seen, catching_up))
         .map_err(|error| Failure::other(format!("cannot watch: {error}")))?;
     // A single frame on the alternate screen would vanish before it is read.
     let is_terminal = stdout().is_terminal() && args.count != Some(1);
@@ -91,11 +91,11 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
     if !is_terminal {
         // An outage must not add the wait to its own timeout.
         session.status()?;
-        let _closed_or_late = caught_up.recv_timeout(CATCH_UP_TIME);
+        let _closed_or_late = caught_up.recv_timeout(CATCH_UP_TIMEOUT);
     }
     while left > 0 {
         let rows = if is_terminal { screen::rows() } else { usize::MAX };
-        match (frame(session, &seen, rows), is_terminal) {
+        match (render_screen(session, &seen, rows), is_terminal) {
             (Ok(lines), true) => out.bytes(screen::page(&lines, rows).as_bytes())?,
             (Ok(lines), false) => lines.iter().try_for_each(|line| out.line(line))?,
             (Err(failure), false) => return Err(failure),
@@ -108,7 +108,7 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
         out.flush()?;
         left -= 1;
         if left > 0 {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(REFRESH_INTERVAL);
         }
     }
     drop(screen);
@@ -127,12 +127,12 @@ struct Activity {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Throughput {
-    taken: u64,
-    ended: u64,
+    submitted: u64,
+    finished: u64,
 }
 
 impl Activity {
-    fn take(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         let second = event.now_ms.0 / 1000;
         #[expect(clippy::wildcard_enum_match_arm, reason = "only submits and endings are counted")]
         let (taken, ended) = match event.change.what {
@@ -142,7 +142,7 @@ impl Activity {
         };
         if let Some(queue) = event.change.queue.clone().filter(|_| taken + ended > 0) {
             let moved = self.seconds.entry(second).or_default().entry(queue).or_default();
-            (moved.taken, moved.ended) = (moved.taken + taken, moved.ended + ended);
+            (moved.submitted, moved.finished) = (moved.submitted + taken, moved.finished + ended);
         }
         while self.seconds.len() > 1
             && self.seconds.first_key_value().is_some_and(|(at, _)| at + 2 * RATE_SECS < second)
@@ -163,7 +163,8 @@ impl Activity {
         let end = now.0 / 1000;
         let last = self.seconds.range(end.saturating_sub(RATE_SECS)..end);
         let moved = last.filter_map(|(_, queues)| queues.get(queue));
-        let (taken, ended) = moved.fold((0, 0), |sum, it| (sum.0 + it.taken, sum.1 + it.ended));
+        let (taken, ended) =
+            moved.fold((0, 0), |sum, it| (sum.0 + it.submitted, sum.1 + it.finished));
         let per_second = |count: u64| u32::try_from(count).map_or(f64::MAX, f64::from) / SECS;
         (per_second(taken), per_second(ended))
     }
@@ -179,7 +180,7 @@ fn lock(seen: &Mutex<Activity>) -> MutexGuard<'_, Activity> {
 /// Follows changes forever. After a gap, the watch restarts from the oldest change.
 ///
 /// Drops `catching_up` after reading all changes up to the position at which `present` starts.
-fn follow(
+fn follow_changes(
     watcher: &mut Watcher,
     mut present: Watcher,
     seen: &Mutex<Activity>,
@@ -195,7 +196,7 @@ fn follow(
         match watcher.next() {
             Ok(events) => {
                 let mut seen = lock(seen);
-                events.into_iter().for_each(|event| seen.take(event));
+                events.into_iter().for_each(|event| seen.record(event));
                 seen.has_caught_up |= watcher.position() >= end;
                 catching_up.take_if(|_| seen.has_caught_up);
             }
@@ -210,10 +211,14 @@ fn follow(
 }
 
 /// Fetches all data and renders one screen.
-fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<String>, Failure> {
+fn render_screen(
+    session: &Session,
+    seen: &Mutex<Activity>,
+    rows: usize,
+) -> Result<Vec<String>, Failure> {
     let status = session.status()?;
     let queues = session.queues()?;
-    let (workers, free) = (session.workers()?, resources::of_workers(session)?);
+    let (workers, free) = (session.workers()?, resources::worker_resources(session)?);
     let oldest =
         Filter { status: Some(Status::Pending), limit: 1, previews: true, ..Filter::default() };
     let (pending, _) = session.list(oldest)?;
@@ -232,18 +237,28 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
         .iter()
         .rev()
         .map(|event| {
-            let what = event.change.job.and_then(|id| preview(id, session));
-            failure(event, now) + &in_brackets(what.as_deref())
+            let what = event.change.job.and_then(|id| fetch_preview(id, session));
+            format_failure(event, now) + &in_brackets(what.as_deref())
         })
         .collect();
     let seen = lock(seen);
-    let room = rows.saturating_sub(ROWS_AROUND + status.nodes.len()).clamp(4, 2 * LINES_MAX) / 2;
-    let mut lines = vec![head(&status, now), String::new()];
-    lines.extend(nodes(&status).lines());
+    let room = rows.saturating_sub(RESERVED_ROWS + status.nodes.len()).clamp(4, 2 * LINES_MAX) / 2;
+    let mut lines = vec![header(&status, now), String::new()];
+    lines.extend(node_table(&status).lines());
     lines.push(String::new());
-    lines.extend(cut(queue_table(&queues, &seen, now, room), queues.len(), room, "queues"));
+    lines.extend(with_omitted_count(
+        queue_table(&queues, &seen, now, room),
+        queues.len(),
+        room,
+        "queues",
+    ));
     lines.push(String::new());
-    lines.extend(cut(worker_table(&workers, &free, room), workers.len(), room, "workers"));
+    lines.extend(with_omitted_count(
+        worker_table(&workers, &free, room),
+        workers.len(),
+        room,
+        "workers",
+    ));
     lines.push(String::new());
     lines.push(match pending.first() {
         None => "no pending jobs".into(),
@@ -268,7 +283,7 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
         let room = rows.saturating_sub(lines.len() + 3).min(running.len());
         let count: u64 = queues.iter().map(|queue| queue.running).sum();
         lines.push(String::new());
-        lines.extend(cut(
+        lines.extend(with_omitted_count(
             running_table(&running, room),
             usize::try_from(count).unwrap_or(usize::MAX),
             room,
@@ -279,22 +294,22 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
 }
 
 fn running_table(jobs: &[JobView], room: usize) -> Table {
-    let reader = ListStyle::of_stdout();
+    let reader = ListStyle::for_stdout();
     let mut table = Table::new(&["RUNNING JOB", "ON", "STARTED", "JOB"].map(Column::Left));
     for job in jobs.iter().take(room) {
-        let started = or_nothing(job.started_ms.map(|at| reader.time(at)));
+        let started = or_nothing(job.started_ms.map(|at| reader.format_time(at)));
         table.row(vec![
             job.id.to_string(),
             or_nothing(job.worker.as_ref()),
             started,
-            reader.job(job),
+            reader.format_job(job),
         ]);
     }
     table
 }
 
 /// Fetches a job's preview with a list request, because `get` would return the whole payload.
-fn preview(id: JobId, session: &Session) -> Option<String> {
+fn fetch_preview(id: JobId, session: &Session) -> Option<String> {
     let after = u128::from_be_bytes(id.0).checked_sub(1).map(|before| JobId(before.to_be_bytes()));
     let (jobs, _) =
         session.list(Filter { after, limit: 1, previews: true, ..Filter::default() }).ok()?;
@@ -305,7 +320,7 @@ fn in_brackets(preview: Option<&str>) -> String {
     preview.map(|text| format!("  ({})", plain(text))).unwrap_or_default()
 }
 
-fn head(status: &ClusterStatus, now: Millis) -> String {
+fn header(status: &ClusterStatus, now: Millis) -> String {
     let leader = match status.leader {
         Some(leader) => format!("leader node {leader}"),
         None => "no leader".into(),
@@ -314,7 +329,7 @@ fn head(status: &ClusterStatus, now: Millis) -> String {
     format!("raftq {}  {leader}  term {term}  commit index {commit}", moment(now))
 }
 
-fn nodes(status: &ClusterStatus) -> Table {
+fn node_table(status: &ClusterStatus) -> Table {
     let mut table = Table::new(&[
         Column::Right("NODE"),
         Column::Left("ADDRESS"),
@@ -393,8 +408,10 @@ fn worker_table(
             worker.running.to_string(),
             worker.slots.to_string(),
             match free.get(&worker.id).map(format_free) {
-                Some(free) => format!("{}  {}", bar(worker.running, worker.slots), free.join(" ")),
-                None => bar(worker.running, worker.slots),
+                Some(free) => {
+                    format!("{}  {}", usage_bar(worker.running, worker.slots), free.join(" "))
+                }
+                None => usage_bar(worker.running, worker.slots),
             },
         ]);
     }
@@ -402,14 +419,14 @@ fn worker_table(
 }
 
 /// Draws slot usage as a bar of ten characters.
-fn bar(running: u32, slots: u32) -> String {
+fn usage_bar(running: u32, slots: u32) -> String {
     let full = u64::from(running) * 10 / u64::from(slots.max(1));
     let full = usize::try_from(full.min(10)).unwrap_or(10);
     format!("{}{}", "#".repeat(full), ".".repeat(10 - full))
 }
 
 /// Appends the number of rows not shown.
-fn cut(mut table: Table, count: usize, room: usize, what: &str) -> Vec<String> {
+fn with_omitted_count(mut table: Table, count: usize, room: usize, what: &str) -> Vec<String> {
     let mut lines: Vec<String> = table.lines();
     if count > room {
         lines.push(format!("and {} more {what}", count - room));
@@ -417,7 +434,7 @@ fn cut(mut table: Table, count: usize, room: usize, what: &str) -> Vec<String> {
     lines
 }
 
-fn failure(event: &Event, now: Millis) -> String {
+fn format_failure(event: &Event, now: Millis) -> String {
     let change = &event.change;
     let job = change.job.map(|job| job.to_string()).unwrap_or_default();
     let queue = change.queue.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -445,9 +462,9 @@ mod tests {
     fn rates_are_those_of_the_last_seconds() {
         let mut seen = Activity::default();
         for at in 0..100_u64 {
-            seen.take(event(at * 200, What::Submitted));
-            seen.take(event(at * 200, What::Completed));
-            seen.take(event(at * 200, What::Assigned));
+            seen.record(event(at * 200, What::Submitted));
+            seen.record(event(at * 200, What::Completed));
+            seen.record(event(at * 200, What::Assigned));
         }
         let (taken, ended) = seen.rates(&queue(), Millis(20_100));
         assert_eq!(format!("{taken:.1} {ended:.1}"), "5.0 5.0");
@@ -458,16 +475,16 @@ mod tests {
     #[test]
     fn last_failures_are_kept_and_no_more() {
         let mut seen = Activity::default();
-        (0..20).for_each(|at| seen.take(event(at, What::Failed)));
+        (0..20).for_each(|at| seen.record(event(at, What::Failed)));
         assert_eq!(seen.failures.len(), FAILURES_MAX);
-        assert!(failure(&seen.failures[0], Millis(1015)).contains("1.0s ago"));
+        assert!(format_failure(&seen.failures[0], Millis(1015)).contains("1.0s ago"));
     }
 
     #[test]
     fn bars_are_ten_wide() {
-        assert_eq!(bar(0, 4), "..........");
-        assert_eq!(bar(2, 4), "#####.....");
-        assert_eq!(bar(9, 4), "##########");
-        assert_eq!(bar(1, 0), "##########");
+        assert_eq!(usage_bar(0, 4), "..........");
+        assert_eq!(usage_bar(2, 4), "#####.....");
+        assert_eq!(usage_bar(9, 4), "##########");
+        assert_eq!(usage_bar(1, 0), "##########");
     }
 }

@@ -2,11 +2,11 @@
 
 use clap::Args;
 
-use crate::cli::jobs::{name_unchanged, show_changed};
+use crate::cli::jobs::{report_unchanged, show_changed};
 use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::session::{Session, each};
+use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::job_references::Named;
 use crate::format::shapes::correction::CorrectionOptions;
 use crate::jobs::job::correction::Correction;
@@ -39,13 +39,14 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
             "nothing to change: specify --need, --slots, --job-timeout, --priority or --tag",
         ));
     }
-    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
+    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
     let results = block_on(session.async_client().update_jobs(&ids, &correction));
     let (results, arrays) = session
         .told(results, Effect::Writes)
-        .inspect_err(|failure| name_unchanged(&ids, "updated", failure, session))?;
+        .inspect_err(|failure| report_unchanged(&ids, "updated", failure, session))?;
     let first = ids.iter().zip(&results).find(|(_, result)| result.is_ok()).map(|(id, _)| *id);
-    let results = results.into_iter().map(|it| each(it, Effect::Writes).map(|()| "pending"));
+    let results =
+        results.into_iter().map(|it| convert_item_result(it, Effect::Writes).map(|()| "pending"));
     let exit = show_changed(ids.into_iter().zip(results), "not updated", session, out)?;
     arrays.iter().for_each(|array| narrate(&format!("raftq: {array}")));
     warn_if_too_large(first, &correction, session);

@@ -38,7 +38,7 @@ message gives the oldest available position.";
 pub struct WatchArgs {
     /// Where to start: after a position (1042.3), at a log entry (1042), or at the oldest available
     /// change (`oldest`) [default: now].
-    #[arg(long, value_name = "POSITION", value_parser = begin)]
+    #[arg(long, value_name = "POSITION", value_parser = parse_start)]
     pub from: Option<Begin>,
 
     /// Only changes to this queue.
@@ -67,7 +67,7 @@ pub enum Begin {
     After(Position),
 }
 
-fn begin(text: &str) -> Result<Begin, String> {
+fn parse_start(text: &str) -> Result<Begin, String> {
     match text {
         "oldest" => Ok(Begin::Oldest),
         _ => text.parse().map(Begin::After).map_err(|error| format!("{error}; or oldest")),
@@ -90,7 +90,7 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
         watcher = watcher.queue(queue.clone());
     }
     if let Some(job) = &args.job {
-        watcher = watcher.job(job_ids::to_see(job, session)?);
+        watcher = watcher.job(job_ids::resolve_for_read(job, session)?);
     }
     if args.no_progress {
         watcher = watcher.without_progress();
@@ -114,7 +114,7 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
         for event in events.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
             match session.json() {
                 true => out.json(&EventShape::from(event))?,
-                false => out.line(&line(event))?,
+                false => out.line(&format_event(event))?,
             }
             left -= 1;
         }
@@ -140,7 +140,7 @@ fn warn_if_ahead(position: Position, session: &Session) {
 }
 
 /// Formats a change: `1042.3  2026-11-27T05:46:01.250Z  assigned  0193... queue=mail attempt=1`.
-fn line(event: &Event) -> String {
+fn format_event(event: &Event) -> String {
     let Event { position, now_ms, change } = event;
     let Change { what, job, queue, attempt, priority, worker, fence, .. } = change;
     let mut words = vec![

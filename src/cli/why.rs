@@ -39,7 +39,7 @@ pub struct WhyArgs {
 }
 
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
+    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
     let explanation = args.reads.explain(id, session)?;
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {

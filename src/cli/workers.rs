@@ -20,7 +20,7 @@ use crate::format::lease::detached_counts;
 use crate::format::resources::format_free;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::jobs::resources::{Size, WorkerResources};
 use crate::phrases::NO_WORKER_ACCEPTS;
 use crate::types::{Level, QueueName};
@@ -57,7 +57,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let detached = detached_counts(leases.into_iter().flat_map(|it| it.attempts));
     let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
-    let free = if is_current { resources::of_workers(session)? } else { BTreeMap::new() };
+    let free = if is_current { resources::worker_resources(session)? } else { BTreeMap::new() };
     if session.json() {
         let shape = |it: &WorkerView| WorkerShape::new(it, detached_of(it), free.get(&it.id));
         workers.iter().try_for_each(|it| out.json(&shape(it)))?;
@@ -107,7 +107,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         narrate(&format!(
             "raftq: worker {worker} may still be running {} without contact. If it is dead: {} \
              worker forget {worker}",
-            count(u64::from(*attempts), "attempt", "attempts"),
+            format_count(u64::from(*attempts), "attempt", "attempts"),
             session.program()
         ));
     }
@@ -139,7 +139,7 @@ impl Need {
     }
 
     /// Returns a warning if no worker is large enough, or if the workers are kept for other jobs.
-    fn too_large(&self, deadline: Deadline, session: &Session) -> Option<String> {
+    fn size_warning(&self, deadline: Deadline, session: &Session) -> Option<String> {
         let (queue, size) = (self.queue.clone(), self.size.clone());
         let may_be_refused =
             self.payloads_of.is_none() && session.async_client().has_seen_level(Level::PLACEMENT);
@@ -162,7 +162,7 @@ impl Need {
         })
     }
 
-    fn serves(&self, worker: &WorkerView) -> bool {
+    fn is_met_by(&self, worker: &WorkerView) -> bool {
         match (&self.payloads_of, &worker.serves) {
             (None, Serves::Commands) => true,
             (Some(queue), Serves::Payloads(queues)) => queues.contains(queue),
@@ -171,9 +171,11 @@ impl Need {
     }
 
     /// Returns a warning if none of these workers meets the requirement.
-    fn unmet(&self, workers: &[WorkerView]) -> Option<String> {
-        let serving: Vec<&WorkerView> =
-            workers.iter().filter(|worker| worker.state == LIVE && self.serves(worker)).collect();
+    fn unmet_warning(&self, workers: &[WorkerView]) -> Option<String> {
+        let serving: Vec<&WorkerView> = workers
+            .iter()
+            .filter(|worker| worker.state == LIVE && self.is_met_by(worker))
+            .collect();
         match &self.payloads_of {
             Some(queue) if serving.is_empty() => Some(format!(
                 "no worker serves payloads of queue '{queue}'; its jobs wait until one does. Nodes \
@@ -210,8 +212,8 @@ pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Sessi
     }
     // A token that is limited to some queues cannot list the workers.
     let workers = session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
-    let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet(workers));
-    let warning = |need: &Need| unmet(need).or_else(|| need.too_large(deadline, session));
+    let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet_warning(workers));
+    let warning = |need: &Need| unmet(need).or_else(|| need.size_warning(deadline, session));
     // The jobs of several queues may lack the same tag.
     let mut warnings: Vec<String> = needs.iter().filter_map(warning).collect();
     warnings.dedup();

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::arrays::counts;
+use crate::cli::arrays::element_counts;
 use crate::cli::dead::report_stale_results;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
-use crate::format::display::{grouped, plain};
+use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale,
@@ -64,7 +64,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
     let client = session.client();
     match &args.verb {
         WorkflowVerb::Show(member) => {
-            let id = job_ids::to_see(&member.id, session)?;
+            let id = job_ids::resolve_for_read(&member.id, session)?;
             let workflow = session.told(client.workflow(id), Effect::Reads)?;
             match session.json() {
                 true => out.json(&WorkflowShape::from(workflow))?,
@@ -72,7 +72,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             }
         }
         WorkflowVerb::Retry(member) => {
-            let id = job_ids::one(&member.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut retried = Vec::new();
             let retry = session.async_client().retry_workflow_naming(id, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
@@ -80,9 +80,9 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             show_count(id, count?, &report_stale_results(&[id], session), session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
-            let id = job_ids::one(&member.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut cancelled = Vec::new();
-            let cancel = session.async_client().cancel_workflow_naming(id, |id| cancelled.push(id));
+            let cancel = session.async_client().cancel_workflow_with(id, |id| cancelled.push(id));
             let count = session.told(block_on(cancel), Effect::Writes);
             name_jobs("cancelled", &cancelled, session);
             show_count(id, count?, &[], session, out)?;
@@ -107,7 +107,7 @@ fn name_jobs(verb: &str, ids: &[JobId], session: &Session) {
         for id in part {
             let what = match jobs.next() {
                 _ if elements.contains(&id) => continue,
-                Some(Ok(job)) => match counts(&job) {
+                Some(Ok(job)) => match element_counts(&job) {
                     Some((_, size)) => {
                         elements.extend((0..size).map(|position| element_id(id, position)));
                         format!("array {id} in queue {}, with its unfinished elements", job.queue)
@@ -161,7 +161,10 @@ fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Fai
     table.write(out, true)?;
     out.flush()?;
     if workflow.omitted_stages > 0 {
-        narrate(&format!("{} more stages are not shown.", grouped(workflow.omitted_stages)));
+        narrate(&format!(
+            "{} more stages are not shown.",
+            with_thousands_separators(workflow.omitted_stages)
+        ));
     }
     if workflow.too_large {
         narrate(&format!(

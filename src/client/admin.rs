@@ -15,7 +15,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn log(&self, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
-        lines(self.ask(Request::ListLog { from, limit }).await?)
+        log_lines(self.request(Request::ListLog { from, limit }).await?)
     }
 
     /// Like `log`, but reads the log of the node at `addr`.
@@ -24,7 +24,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn log_of(&self, addr: &str, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
         let options = CallOptions::timeout(self.request_timeout).node(addr);
-        lines(self.call(Request::ListLog { from, limit }, options).await?)
+        log_lines(self.call(Request::ListLog { from, limit }, options).await?)
     }
 
     /// Transfers leadership to `to`, or by default to the most up-to-date node. Returns the new
@@ -34,7 +34,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         let request = Request::TransferLeadership { to };
-        match (self.ask(request).await, to) {
+        match (self.request(request).await, to) {
             (Ok(Reply::Transferred { to }), _) => Ok(to),
             (Ok(_), _) => Err(unexpected_reply()),
             // If a response was lost, the new leader rejects the resent request.
@@ -53,7 +53,8 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Error> {
-        let Reply::MembersChanged(done) = self.ask(Request::ChangeMembers(change)).await? else {
+        let Reply::MembersChanged(done) = self.request(Request::ChangeMembers(change)).await?
+        else {
             return Err(unexpected_reply());
         };
         Ok(done)
@@ -64,7 +65,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn hold_level(&self, hold: bool) -> Result<(), Error> {
-        let Reply::LevelHeld { .. } = self.ask(Request::HoldLevel { hold }).await? else {
+        let Reply::LevelHeld { .. } = self.request(Request::HoldLevel { hold }).await? else {
             return Err(unexpected_reply());
         };
         Ok(())
@@ -75,7 +76,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn limits(&self) -> Result<Limits, Error> {
-        self.ask_limits(Request::GetLimits).await
+        self.request_limits(Request::GetLimits).await
     }
 
     /// Changes the cluster's limits, and returns all limits now in force.
@@ -83,11 +84,11 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn change_limits(&self, change: LimitsChange) -> Result<Limits, Error> {
-        self.ask_limits(Request::ChangeLimits(change)).await
+        self.request_limits(Request::ChangeLimits(change)).await
     }
 
-    async fn ask_limits(&self, request: Request) -> Result<Limits, Error> {
-        let Reply::Limits(limits) = self.ask(request).await? else {
+    async fn request_limits(&self, request: Request) -> Result<Limits, Error> {
+        let Reply::Limits(limits) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(*limits)
@@ -98,7 +99,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn change_keys(&self, change: KeyChange) -> Result<(), Error> {
-        let Reply::KeysChanged = self.ask(Request::ChangeKeys(change)).await? else {
+        let Reply::KeysChanged = self.request(Request::ChangeKeys(change)).await? else {
             return Err(unexpected_reply());
         };
         Ok(())
@@ -109,14 +110,14 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn tokens(&self) -> Result<(bool, Vec<TokenView>), Error> {
-        let Reply::Tokens { required, tokens } = self.ask(Request::ListTokens).await? else {
+        let Reply::Tokens { required, tokens } = self.request(Request::ListTokens).await? else {
             return Err(unexpected_reply());
         };
         Ok((required, tokens))
     }
 }
 
-fn lines(reply: Reply) -> Result<Vec<LogLine>, Error> {
+fn log_lines(reply: Reply) -> Result<Vec<LogLine>, Error> {
     let Reply::Log(lines) = reply else {
         return Err(unexpected_reply());
     };

@@ -47,7 +47,7 @@ impl Client {
             if ids.is_empty() {
                 return Ok(total);
             }
-            total += self.cancel_counting(&ids, |_| {}).await?;
+            total += self.cancel_and_count(&ids, |_| {}).await?;
         }
         Err(Error::Invalid(format!(
             "cancelled {total} jobs, but batch {callback} keeps getting new ones: cancel its \
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished.
-    pub(super) async fn cancel_counting(
+    pub(super) async fn cancel_and_count(
         &self,
         ids: &[JobId],
         mut cancelled: impl FnMut(JobId),

@@ -21,7 +21,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
     pub async fn checkpoints(&self, id: JobId) -> Result<Vec<Checkpoint>, Error> {
-        self.ask_checkpoints(Request::ReadCheckpoints { id, fence: None, name: None }).await
+        self.request_checkpoints(Request::ReadCheckpoints { id, fence: None, name: None }).await
     }
 
     /// Like [`Client::retry`], but discards the jobs' checkpoints, so that all their steps run
@@ -30,12 +30,15 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.
     pub async fn restart(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.retry_finding_elements(Action::Restart, ids).await
+        self.retry_expanding_arrays(Action::Restart, ids).await
     }
 
     /// Sends a request that reads or writes checkpoints.
-    pub(crate) async fn ask_checkpoints(&self, request: Request) -> Result<Vec<Checkpoint>, Error> {
-        let Reply::Checkpoints(listing) = self.ask(request).await? else {
+    pub(crate) async fn request_checkpoints(
+        &self,
+        request: Request,
+    ) -> Result<Vec<Checkpoint>, Error> {
+        let Reply::Checkpoints(listing) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(listing.checkpoints)
@@ -51,8 +54,8 @@ impl Client {
     ) -> Result<(), Error> {
         let write = CheckpointWrite::new((id, fence), Operation::SaveCursor, name);
         let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
-        let saved = self.ask_checkpoints(read).await?.pop().map_or(0, |saved| saved.version);
+        let saved = self.request_checkpoints(read).await?.pop().map_or(0, |saved| saved.version);
         let write = CheckpointWrite { value, version: saved.saturating_add(1), ..write };
-        self.ask_checkpoints(Request::WriteCheckpoint(Box::new(write))).await.map(drop)
+        self.request_checkpoints(Request::WriteCheckpoint(Box::new(write))).await.map(drop)
     }
 }

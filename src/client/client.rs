@@ -14,16 +14,16 @@ use crate::client::call::driver;
 pub(crate) use crate::client::call::driver::Veto;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
 use crate::client::clock;
-use crate::client::connection::in_flight::Lost;
+use crate::client::connection::in_flight::ConnectionLost;
 use crate::client::connection::pool::Pool;
-use crate::client::connection::{Asked, Route, Settings};
+use crate::client::connection::{RequestOutcome, Route, Settings};
 use crate::client::credentials::{self, Credential, CredentialError};
 use crate::client::error::{Error, Story};
 use crate::client::job::Job;
 use crate::client::moment::Moment;
 use crate::client::poll_interval::PollInterval;
 use crate::client::submit::order::{Key, SubmitOrder};
-use crate::client::wait::{Poll, Waiting};
+use crate::client::wait::{Poll, WaitSet};
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::Members;
@@ -288,10 +288,10 @@ impl Client {
     pub async fn submit(&self, job: impl Into<Job>) -> Result<Submitted, Error> {
         let call = {
             let job = job.into().into_new()?;
-            let keys = Key::of([&job]);
+            let keys = Key::from_jobs([&job]);
             match self.order.as_ref().filter(|_| !keys.is_empty()) {
                 Some(order) => Either::Left(self.submit_in_order(order, keys, job)),
-                None => Either::Right(self.ask(Request::SubmitJob(job))),
+                None => Either::Right(self.request(Request::SubmitJob(job))),
             }
         };
         let Reply::Submitted(submitted) = call.await? else { return Err(unexpected_reply()) };
@@ -303,7 +303,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist or was purged.
     pub async fn get(&self, id: JobId) -> Result<JobView, Error> {
-        let Reply::Job(job) = self.ask(Request::GetJob { id }).await? else {
+        let Reply::Job(job) = self.request(Request::GetJob { id }).await? else {
             return Err(unexpected_reply());
         };
         Ok(*job)
@@ -339,9 +339,9 @@ impl Client {
         limit: Option<Duration>,
     ) -> Result<Vec<Result<JobView, Refusal>>, Error> {
         let deadline = limit.map_or(Moment(u64::MAX), |limit| clock::now().after(limit));
-        let mut waiting = Waiting::new(usize::MAX);
+        let mut waiting = WaitSet::new(usize::MAX);
         ids.iter().for_each(|id| waiting.push(*id));
-        waiting.complete();
+        waiting.finish_adding();
         // The jobs before this position were in the latest response.
         let mut fresh_until = 0;
         while clock::now() < deadline
@@ -360,16 +360,16 @@ impl Client {
         Ok(std::iter::from_fn(|| waiting.pop_latest()).map(|(_, result)| result).collect())
     }
 
-    /// Sends one poll and passes the response to [`Waiting::record`].
+    /// Sends one poll and passes the response to [`WaitSet::record`].
     async fn poll_jobs(
         &self,
-        waiting: &mut Waiting,
+        waiting: &mut WaitSet,
         poll: &Poll,
         deadline: Moment,
     ) -> Result<usize, Error> {
         let now = clock::now();
         let wait = poll.wait.unwrap_or(Duration::from_millis(POLL_MS_MAX)).min(deadline.since(now));
-        let request = Request::WaitJobs { ids: poll.ids.clone(), wait_ms: clock::whole_ms(wait) };
+        let request = Request::WaitJobs { ids: poll.ids.clone(), wait_ms: clock::ceil_ms(wait) };
         let until = now.after(wait.saturating_add(self.request_timeout));
         let Reply::Waited(results) = self.call_until(request, None, until).await? else {
             return Err(unexpected_reply());
@@ -396,7 +396,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.
     pub async fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.retry_finding_elements(Action::Retry, ids).await
+        self.retry_expanding_arrays(Action::Retry, ids).await
     }
 
     /// Like [`Client::retry`], but the jobs do not wait for prerequisites, batches or start times.
@@ -407,7 +407,7 @@ impl Client {
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.retry_finding_elements(Action::RetryIgnoringAfter, ids).await
+        self.retry_expanding_arrays(Action::RetryIgnoringAfter, ids).await
     }
 
     /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait
@@ -437,7 +437,8 @@ impl Client {
         queue: QueueName,
         change: QueueChange,
     ) -> Result<QueueChanged, Error> {
-        let Reply::QueueChanged(changed) = self.ask(Request::ChangeQueue { queue, change }).await?
+        let Reply::QueueChanged(changed) =
+            self.request(Request::ChangeQueue { queue, change }).await?
         else {
             return Err(unexpected_reply());
         };
@@ -456,7 +457,7 @@ impl Client {
     /// - `FAILED_PRECONDITION`: the worker cannot be drained because it is not running.
     pub async fn change_worker(&self, worker: WorkerId, intake: Intake) -> Result<u32, Error> {
         let request = Request::ChangeWorker { worker, intake };
-        let Reply::WorkerChanged { running } = self.ask(request).await? else {
+        let Reply::WorkerChanged { running } = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(running)
@@ -481,7 +482,7 @@ impl Client {
         &self,
         callback: JobId,
     ) -> Result<(Members, Option<Status>), Error> {
-        let reply = self.ask(Request::CloseBatch { id: callback }).await?;
+        let reply = self.request(Request::CloseBatch { id: callback }).await?;
         if let Reply::BatchClosedWithStatus(members, status) = reply {
             return Ok((members, Some(status)));
         }
@@ -496,7 +497,7 @@ impl Client {
     /// [`Error::Refused`] with `STALE_FENCE` if the job has finished or the attempt is no longer
     /// current.
     pub async fn report_progress(&self, report: ProgressReport) -> Result<(), Error> {
-        let Reply::ProgressNoted = self.ask(Request::ReportProgress(report)).await? else {
+        let Reply::ProgressNoted = self.request(Request::ReportProgress(report)).await? else {
             return Err(unexpected_reply());
         };
         Ok(())
@@ -509,7 +510,7 @@ impl Client {
     /// - `FAILED_PRECONDITION` if the job has not completed. See [`Client::wait`].
     /// - `FAILED_PRECONDITION` if the result was truncated. See [`Client::partial_result`].
     pub async fn result(&self, id: JobId) -> Result<Bytes, Error> {
-        let job = self.completed(id).await?;
+        let job = self.completed_job(id).await?;
         if job.is_stdout_cut() {
             let text = format!("{}; use partial_result to get that part", job.truncation_message());
             return Err(failed_precondition(text));
@@ -522,10 +523,10 @@ impl Client {
     /// # Errors
     /// Same as [`Client::result`], except that truncation is not an error.
     pub async fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
-        Ok(self.completed(id).await?.stdout())
+        Ok(self.completed_job(id).await?.stdout())
     }
 
-    pub(crate) async fn completed(&self, id: JobId) -> Result<JobView, Error> {
+    pub(crate) async fn completed_job(&self, id: JobId) -> Result<JobView, Error> {
         let job = self.get(id).await?;
         let text = match (job.status, &job.error) {
             (Status::Completed, _) => return Ok(job),
@@ -549,7 +550,7 @@ impl Client {
         loop {
             let after = queues.last().map(|queue| queue.name.clone());
             let request = Request::ListQueues(QueueFilter { after, limit: 0 });
-            let Reply::Queues { queues: page, more } = self.ask(request).await? else {
+            let Reply::Queues { queues: page, more } = self.request(request).await? else {
                 return Err(unexpected_reply());
             };
             let is_last = !more || page.is_empty();
@@ -565,7 +566,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn workers(&self) -> Result<Vec<WorkerView>, Error> {
-        let Reply::Workers(workers) = self.ask(Request::ListWorkers).await? else {
+        let Reply::Workers(workers) = self.request(Request::ListWorkers).await? else {
             return Err(unexpected_reply());
         };
         Ok(workers)
@@ -593,7 +594,7 @@ impl Client {
         while clock::now() < sought {
             match self.health(with_findings, None, sought).await {
                 Ok(health) if health.status.from_leader => return Ok(health),
-                Ok(health) => best = newer(best, health),
+                Ok(health) => best = newer_health(best, health),
                 Err(error) => failed = Some(error),
             }
             // A node without a leader responds immediately. Allow time for an election.
@@ -611,7 +612,7 @@ impl Client {
             for view in join_all(own_views).await {
                 match view {
                     Ok(health) if health.status.from_leader => return Ok(health),
-                    Ok(health) => best = newer(best, health),
+                    Ok(health) => best = newer_health(best, health),
                     Err(error) => failed = failed.or(Some(error)),
                 }
             }
@@ -632,7 +633,7 @@ impl Client {
         let local = node.is_some();
         let ask = async |request| {
             let reply = self.call_until(request, node.clone(), until).await?;
-            Health::of_reply(reply).ok_or_else(unexpected_reply)
+            Health::from_reply(reply).ok_or_else(unexpected_reply)
         };
         let health = ask(Request::GetClusterStatus { local }).await?;
         match with_findings && health.status.level_max >= Level::RESILIENCE {
@@ -666,7 +667,7 @@ impl Client {
 
     /// Passes on which leader a node follows. During an election, connects to all candidates.
     #[cfg(feature = "server")]
-    pub(crate) fn follow(&self, leader: Option<&crate::wire::message::LeaderHint>) {
+    pub(crate) fn set_leader_hint(&self, leader: Option<&crate::wire::message::LeaderHint>) {
         match leader {
             Some(leader) => _ = self.pool.cluster().learn(leader),
             None => self.pool.dial_all(),
@@ -686,7 +687,10 @@ impl Client {
     /// Returns whether an open connection was told that the cluster has at least this level.
     #[cfg(feature = "server")]
     pub(crate) fn has_seen_level(&self, level: Level) -> bool {
-        self.addrs().iter().filter_map(|addr| self.pool.up(addr)).any(|it| it.level() >= level)
+        self.addrs()
+            .iter()
+            .filter_map(|addr| self.pool.open_connection(addr))
+            .any(|it| it.level() >= level)
     }
 
     /// Returns the address at which the leader was last found.
@@ -702,37 +706,41 @@ impl Client {
 
     /// Returns a client that acts for the holder of `pass`. Both clients share their connections.
     #[cfg(feature = "server")]
-    pub(crate) fn relaying(&self, pass: &Arc<Pass>, veto: Arc<dyn Veto>) -> Self {
+    pub(crate) fn for_relay(&self, pass: &Arc<Pass>, veto: Arc<dyn Veto>) -> Self {
         Self { relay: Some(Relay { pass: Arc::clone(pass), veto }), order: None, ..self.clone() }
     }
 
     /// Sends a request to one node without retrying. The error is a message for display.
-    pub(crate) async fn ask_once(
+    pub(crate) async fn request_once(
         &self,
         addr: &Addr,
         request: Request,
         until: Moment,
     ) -> Result<Reply, String> {
-        let connection = match self.pool.up(addr) {
+        let connection = match self.pool.open_connection(addr) {
             Some(connection) => connection,
-            None => match clock::within(until, self.pool.reach(std::slice::from_ref(addr))).await {
-                Some(Ok(connection)) => connection,
-                Some(Err(failures)) => {
-                    let why: Vec<&str> = failures.iter().map(|failure| &*failure.why).collect();
-                    return Err(why.join("; "));
+            None => {
+                match clock::timeout_at(until, self.pool.connect_to_any(std::slice::from_ref(addr)))
+                    .await
+                {
+                    Some(Ok(connection)) => connection,
+                    Some(Err(failures)) => {
+                        let why: Vec<&str> = failures.iter().map(|failure| &*failure.why).collect();
+                        return Err(why.join("; "));
+                    }
+                    None => return Err(format!("timed out connecting to {addr}")),
                 }
-                None => return Err(format!("timed out connecting to {addr}")),
-            },
+            }
         };
-        match connection.ask(&Arc::new(request), Route::Alone, until, until).await {
-            Asked::Answered(Reply::Refused(refusal)) => Err(refusal.to_string()),
-            Asked::Answered(reply) => Ok(reply),
-            Asked::Lost(Lost { why, .. }) => Err(why.to_string()),
-            Asked::Late { .. } => Err(format!("no response from {addr} in time")),
+        match connection.request(&Arc::new(request), Route::Direct, until, until).await {
+            RequestOutcome::Response(Reply::Refused(refusal)) => Err(refusal.to_string()),
+            RequestOutcome::Response(reply) => Ok(reply),
+            RequestOutcome::Lost(ConnectionLost { why, .. }) => Err(why.to_string()),
+            RequestOutcome::TimedOut { .. } => Err(format!("no response from {addr} in time")),
         }
     }
 
-    pub(super) fn ask(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> {
+    pub(super) fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> {
         self.call_until(request, None, clock::now().after(self.request_timeout))
     }
 
@@ -783,7 +791,7 @@ fn failed_precondition(text: String) -> Error {
     Error::Refused { refusal, story: Box::<Story>::default() }
 }
 
-fn newer(best: Option<Health>, health: Health) -> Option<Health> {
+fn newer_health(best: Option<Health>, health: Health) -> Option<Health> {
     best.into_iter().chain([health]).max_by_key(|it| (it.status.term, it.status.commit_index))
 }
 

@@ -37,14 +37,14 @@ pub(crate) fn now() -> Moment {
 
 /// Converts a duration to milliseconds, rounding up.
 #[must_use]
-pub(crate) fn whole_ms(duration: Duration) -> u64 {
+pub(crate) fn ceil_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 /// Reads the wall clock. Returns 0 for a time before 1970.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this is the client's clock module")]
-pub(crate) fn wall() -> Millis {
+pub(crate) fn wall_time() -> Millis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
@@ -54,7 +54,7 @@ pub(crate) async fn sleep_until(moment: Moment) {
 }
 
 /// Awaits the future `what` until the deadline. A future that is already ready needs no timer.
-pub(crate) async fn within<T>(until: Moment, what: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn timeout_at<T>(until: Moment, what: impl Future<Output = T>) -> Option<T> {
     let mut what = std::pin::pin!(what);
     if let Poll::Ready(done) = futures::poll!(what.as_mut()) {
         return Some(done);

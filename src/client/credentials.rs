@@ -89,11 +89,11 @@ impl<T: Clone> Credential<T> {
 
 /// Finds the token in the environment or the settings directory.
 pub(crate) fn token(warn: &mut dyn FnMut(String)) -> Result<Credential<Secret>, CredentialError> {
-    if let Some(text) = variable("RAFTQ_TOKEN") {
+    if let Some(text) = env_var("RAFTQ_TOKEN") {
         let token = parse_token(text.to_string_lossy().trim(), "RAFTQ_TOKEN")?;
         return Ok(Credential::fixed(Some(token)));
     }
-    match Location::named("RAFTQ_TOKEN_FILE").or_else(|| Location::default("token")) {
+    match Location::from_env_var("RAFTQ_TOKEN_FILE").or_else(|| Location::default("token")) {
         Some(file) => Credential::load(TokenFile(file), warn),
         None => Ok(Credential::fixed(None)),
     }
@@ -105,8 +105,8 @@ pub(crate) fn tls(warn: &mut dyn FnMut(String)) -> Result<Credential<Connector>,
     if std::env::var_os("RAFTQ_CA").is_some_and(|path| path.is_empty()) {
         return Ok(Credential::fixed(None));
     }
-    let certificate = Location::named("RAFTQ_CERT");
-    let (ca, certificate) = match Location::named("RAFTQ_CA") {
+    let certificate = Location::from_env_var("RAFTQ_CERT");
+    let (ca, certificate) = match Location::from_env_var("RAFTQ_CA") {
         Some(ca) => (Some(ca), certificate),
         // The default certificate belongs to the default CA, so it is not used with another CA.
         None => (
@@ -118,26 +118,26 @@ pub(crate) fn tls(warn: &mut dyn FnMut(String)) -> Result<Credential<Connector>,
 }
 
 pub(crate) fn wants_local_auth() -> bool {
-    variable(local_auth::VARIABLE).is_some_and(|value| value == "1")
+    env_var(local_auth::VARIABLE).is_some_and(|value| value == "1")
 }
 
 /// Returns the path of a file in the user's settings directory.
-pub(crate) fn setting(name: &str) -> Option<PathBuf> {
-    let profile = || variable("USERPROFILE").filter(|_| cfg!(windows));
-    let home = || variable("HOME").or_else(profile).map(|home| Path::new(&home).join(".config"));
-    let directory = variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
+pub(crate) fn settings_path(name: &str) -> Option<PathBuf> {
+    let profile = || env_var("USERPROFILE").filter(|_| cfg!(windows));
+    let home = || env_var("HOME").or_else(profile).map(|home| Path::new(&home).join(".config"));
+    let directory = env_var("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
     Some(directory.join("raftq").join(name))
 }
 
 /// Returns the path of a file in the running user's own settings, if this process is part of a job
 /// whose `HOME` belongs to another user or host. `--here` sends the submitter's `HOME`.
 #[cfg(feature = "server")]
-fn own_setting(name: &str) -> Option<PathBuf> {
+fn own_settings_path(name: &str) -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
 
     use nix::unistd::{Uid, User};
 
-    let (_job, home, uid) = (variable("RAFTQ_JOB_ID")?, variable("HOME")?, Uid::effective());
+    let (_job, home, uid) = (env_var("RAFTQ_JOB_ID")?, env_var("HOME")?, Uid::effective());
     if fs::metadata(home).is_ok_and(|home| home.uid() == uid.as_raw()) {
         return None;
     }
@@ -146,11 +146,11 @@ fn own_setting(name: &str) -> Option<PathBuf> {
 
 /// This build cannot read the user database.
 #[cfg(not(feature = "server"))]
-fn own_setting(_name: &str) -> Option<PathBuf> {
+fn own_settings_path(_name: &str) -> Option<PathBuf> {
     None
 }
 
-fn variable(name: &str) -> Option<OsString> {
+fn env_var(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -164,13 +164,14 @@ struct Location {
 }
 
 impl Location {
-    fn named(name: &'static str) -> Option<Self> {
-        Some(Self { path: variable(name)?.into(), variable: Some(name), is_required: true })
+    fn from_env_var(name: &'static str) -> Option<Self> {
+        Some(Self { path: env_var(name)?.into(), variable: Some(name), is_required: true })
     }
 
     fn default(name: &str) -> Option<Self> {
-        let usual = setting(name)?;
-        let path = own_setting(name).filter(|_| fs::File::open(&usual).is_err()).unwrap_or(usual);
+        let usual = settings_path(name)?;
+        let path =
+            own_settings_path(name).filter(|_| fs::File::open(&usual).is_err()).unwrap_or(usual);
         Some(Self { path, variable: None, is_required: false })
     }
 
@@ -297,7 +298,7 @@ impl TlsFiles {
         // If the certificate expires while in use, keep it. Handshakes then fail with a retryable
         // error. Dropping the certificate would make a worker exit for lack of credentials.
         let is_in_use = self.loaded.as_ref().is_some_and(|loaded| loaded.identity.is_some());
-        let now = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
+        let now = i64::try_from(clock::wall_time().0 / 1000).unwrap_or(i64::MAX);
         if !is_in_use && good_until(&identity.certificate).is_ok_and(|end| end < now) {
             let path = file.path.display();
             warn(format!("{path} has expired and is not used; see raftq cert --help"));

@@ -114,7 +114,8 @@ impl Client {
     /// # Errors
     /// Same as [`Self::add_cron`].
     pub async fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
-        let Reply::CronAdded(added) = self.ask(Request::AddCron(Box::new(cron), placing)).await?
+        let Reply::CronAdded(added) =
+            self.request(Request::AddCron(Box::new(cron), placing)).await?
         else {
             return Err(unexpected_reply());
         };
@@ -131,7 +132,8 @@ impl Client {
         name: CronName,
         change: CronChange,
     ) -> Result<CronChanged, Error> {
-        let Reply::CronChanged(changed) = self.ask(Request::ChangeCron { name, change }).await?
+        let Reply::CronChanged(changed) =
+            self.request(Request::ChangeCron { name, change }).await?
         else {
             return Err(unexpected_reply());
         };
@@ -144,7 +146,7 @@ impl Client {
     /// [`Error::Refused`] with `NOT_FOUND` if the cron does not exist.
     pub async fn cron(&self, name: CronName) -> Result<CronView, Error> {
         let filter = CronFilter { name: Some(name), ..CronFilter::default() };
-        let Reply::Crons { crons, .. } = self.ask(Request::ListCrons(filter)).await? else {
+        let Reply::Crons { crons, .. } = self.request(Request::ListCrons(filter)).await? else {
             return Err(unexpected_reply());
         };
         crons.into_iter().next().ok_or_else(unexpected_reply)
@@ -159,7 +161,7 @@ impl Client {
         loop {
             let after = crons.last().map(|cron| cron.name.clone());
             let request = Request::ListCrons(CronFilter { after, ..CronFilter::default() });
-            let Reply::Crons { crons: page, more } = self.ask(request).await? else {
+            let Reply::Crons { crons: page, more } = self.request(request).await? else {
                 return Err(unexpected_reply());
             };
             let is_last = !more || page.is_empty();

@@ -19,7 +19,7 @@ const IDS_SHOWN_MAX: usize = 3;
 pub enum Error {
     /// The cluster rejected the request. The client retries a temporary rejection
     /// (`RESOURCE_EXHAUSTED`), and returns this error only when the timeout expires.
-    #[error("{}: {refusal}{}", story.what, story.by())]
+    #[error("{}: {refusal}{}", story.what, story.describe_responder())]
     Refused {
         /// The last rejection.
         refusal: Box<Refusal>,
@@ -84,7 +84,7 @@ impl Story {
         format!("{}: {summary} {self}; nothing was done. {advice}", self.what)
     }
 
-    fn by(&self) -> String {
+    fn describe_responder(&self) -> String {
         match (self.asked.last(), self.attempts) {
             (Some(addr), 0 | 1) => format!(" (from {addr})"),
             (Some(addr), tries) => {
@@ -112,7 +112,7 @@ impl fmt::Display for Story {
 }
 
 /// Formats the first few job ids and the number of remaining ones.
-pub(crate) fn name_jobs(ids: &[JobId]) -> String {
+pub(crate) fn format_job_ids(ids: &[JobId]) -> String {
     let shown: Vec<String> = ids.iter().take(IDS_SHOWN_MAX).map(ToString::to_string).collect();
     let noun = if ids.len() == 1 { "job" } else { "jobs" };
     match ids.len().saturating_sub(IDS_SHOWN_MAX) {
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn jobs_named_in_a_text_are_few() {
         let ids = [JobId::default(); 5];
-        assert!(name_jobs(&ids).ends_with(" and 2 more"));
-        assert_eq!(name_jobs(&ids[..1]), "job 00000000000000000000000000000000");
+        assert!(format_job_ids(&ids).ends_with(" and 2 more"));
+        assert_eq!(format_job_ids(&ids[..1]), "job 00000000000000000000000000000000");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::client::blocking;
 use crate::client::client::Client;
-use crate::client::error::{Error, Story, name_jobs};
+use crate::client::error::{Error, Story, format_job_ids};
 use crate::client::job::{Job, new_id};
 use crate::client::json::TASK;
 use crate::client::submit::order::Key;
@@ -16,7 +16,7 @@ use crate::wire::message::{ATOMIC_JOBS_MAX, Code, Refusal};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Maximum size of the jobs in one request. The remainder is for the request's own fields.
-const PART_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
+const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
 /// The ids that [`Client::submit_fan_in`] returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +69,8 @@ impl Client {
         callback: Job,
     ) -> Result<SubmittedFanIn, Error> {
         let plan = Plan::new(jobs.into_iter().collect(), callback)?;
-        let (client, keys) = (self.clone(), Key::of(&plan.jobs));
-        self.in_order(keys, async move { client.send_fan_in(plan).await }).await
+        let (client, keys) = (self.clone(), Key::from_jobs(&plan.jobs));
+        self.run_in_order(keys, async move { client.send_fan_in(plan).await }).await
     }
 
     async fn send_fan_in(&self, plan: Plan) -> Result<SubmittedFanIn, Error> {
@@ -79,7 +79,10 @@ impl Client {
         // A job with a given id stays: a repeated submit would otherwise find it cancelled.
         accepted.retain(|id| !plan.given_ids.contains(id));
         if let Err(why) = self.cancel(&accepted).await {
-            log::error!("cannot cancel {} of an incomplete fan-in: {why}", name_jobs(&accepted));
+            log::error!(
+                "cannot cancel {} of an incomplete fan-in: {why}",
+                format_job_ids(&accepted)
+            );
         }
         Err(error)
     }
@@ -133,7 +136,7 @@ impl Plan {
     async fn send(&self, client: &Client, accepted: &mut Vec<JobId>) -> Result<(), Error> {
         let mut rest = self.jobs.as_slice();
         while !rest.is_empty() {
-            let (part, later) = rest.split_at(part_len(rest));
+            let (part, later) = rest.split_at(chunk_len(rest));
             let results = client.send_atomic(part.to_vec()).await;
             if !results.as_ref().is_err_and(Error::is_definite) {
                 accepted.extend(part.iter().map(|job| job.id));
@@ -181,12 +184,12 @@ fn check(jobs: &[Job], callback: &Job) -> Result<(), &'static str> {
 }
 
 /// Returns how many of the first jobs fit in one atomic request, which is at least one.
-fn part_len(jobs: &[NewJob]) -> usize {
+fn chunk_len(jobs: &[NewJob]) -> usize {
     let totals = jobs.iter().take(ATOMIC_JOBS_MAX).scan(0, |bytes, job| {
         *bytes += job_bytes_max(job);
         Some(*bytes)
     });
-    totals.take_while(|bytes| *bytes <= PART_BYTES_MAX).count().max(1)
+    totals.take_while(|bytes| *bytes <= CHUNK_BYTES_MAX).count().max(1)
 }
 
 /// Returns `None` if a job that the cluster has accepted is gone: it finished and was purged.

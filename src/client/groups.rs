@@ -29,7 +29,7 @@ impl Client {
         change: GroupRuleChange,
     ) -> Result<QueueChanged, Error> {
         let request = Request::ChangeGroupRules { queue, change };
-        let Reply::QueueChanged(changed) = self.ask(request).await? else {
+        let Reply::QueueChanged(changed) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(changed)
@@ -42,7 +42,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn groups(&self, queue: QueueName, limit: u32) -> Result<QueueGroups, Error> {
         let request = Request::ListGroups { queues: vec![queue], limit };
-        let Reply::Groups(mut queues) = self.ask(request).await? else {
+        let Reply::Groups(mut queues) = self.request(request).await? else {
             return Err(unexpected_reply());
         };
         queues.pop().ok_or_else(unexpected_reply)

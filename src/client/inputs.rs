@@ -47,12 +47,12 @@ impl InputSource {
     async fn page(&self, request: ReadInputs) -> Result<InputPage, Error> {
         let request = Request::ReadInputs(request);
         let reply = match self {
-            Self::Cluster(client) => client.ask(request).await?,
+            Self::Cluster(client) => client.request(request).await?,
             #[cfg(feature = "server")]
             &Self::Attempt(ref client, (job, fence)) => {
                 let Frame { kind, body, .. } = request.to_frame(0);
                 let request = Request::ReadAsAttempt { job, fence, kind, body, wait_ms: 0 };
-                let Reply::AttemptRead { kind, body } = client.ask(request).await? else {
+                let Reply::AttemptRead { kind, body } = client.request(request).await? else {
                     return Err(unexpected_reply());
                 };
                 Reply::decode(&Frame::new(kind, 0, body)).ok().ok_or_else(unexpected_reply)?

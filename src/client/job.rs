@@ -93,7 +93,7 @@ impl Job {
     /// Delays the job's start by `delay`.
     #[must_use]
     pub fn delay(mut self, delay: Duration) -> Self {
-        self.options.delay_ms = Some(clock::whole_ms(delay));
+        self.options.delay_ms = Some(clock::ceil_ms(delay));
         self
     }
 
@@ -108,7 +108,7 @@ impl Job {
     /// start time. For an unscheduled job, the period begins at submission.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.options.ttl_ms = Some(clock::whole_ms(ttl));
+        self.options.ttl_ms = Some(clock::ceil_ms(ttl));
         self
     }
 
@@ -116,7 +116,7 @@ impl Job {
     /// attempt and reports it as failed.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.options.timeout_ms = Some(clock::whole_ms(timeout));
+        self.options.timeout_ms = Some(clock::ceil_ms(timeout));
         self
     }
 
@@ -141,7 +141,7 @@ impl Job {
     /// host dies, the job also waits this long to restart. Requires cluster level 8.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
-        self.with_setup(|setup| setup.lease = Some(Lease::Fixed(clock::whole_ms(lease))))
+        self.with_setup(|setup| setup.lease = Some(Lease::Fixed(clock::ceil_ms(lease))))
     }
 
     /// Lets the [lease](Job::lease) grow with the attempt's running time, whatever the cluster's
@@ -178,8 +178,8 @@ impl Job {
     /// Sets the delay before the first retry. The delay doubles with each retry, up to `longest`.
     #[must_use]
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {
-        self.options.backoff_ms = clock::whole_ms(first);
-        self.options.backoff_max_ms = clock::whole_ms(longest);
+        self.options.backoff_ms = clock::ceil_ms(first);
+        self.options.backoff_max_ms = clock::ceil_ms(longest);
         self
     }
 
@@ -213,7 +213,7 @@ impl Job {
     #[must_use]
     pub fn unique_for(self, key: UniqueKey, time: Duration) -> Self {
         let mut job = self.unique(key);
-        job.options.unique_for_ms = Some(clock::whole_ms(time));
+        job.options.unique_for_ms = Some(clock::ceil_ms(time));
         job
     }
 
@@ -296,7 +296,7 @@ impl Job {
     /// Sets the command's grace period between `SIGTERM` and `SIGKILL`.
     #[must_use]
     pub fn kill_after(self, grace: Duration) -> Self {
-        self.with_setup(|setup| setup.kill_after_ms = Some(clock::whole_ms(grace)))
+        self.with_setup(|setup| setup.kill_after_ms = Some(clock::ceil_ms(grace)))
     }
 
     /// Sets the exit codes that count as success, in place of 0.
@@ -348,11 +348,14 @@ impl Job {
     /// - The body is too large.
     /// - An option is out of range.
     pub fn into_new(self) -> Result<NewJob, Error> {
-        self.into_new_sharing(None)
+        self.into_new_reusing_name(None)
     }
 
     /// Like [`Job::into_new`], but reuses the name `known` if it is the job's queue.
-    pub(super) fn into_new_sharing(mut self, known: Option<&QueueName>) -> Result<NewJob, Error> {
+    pub(super) fn into_new_reusing_name(
+        mut self,
+        known: Option<&QueueName>,
+    ) -> Result<NewJob, Error> {
         let queue = match &self.queue {
             Some(text) => QueueName::new_or_shared(text, known)
                 .map_err(|error| Error::Invalid(format!("invalid queue name {text:?}: {error}")))?,
@@ -386,7 +389,7 @@ impl From<NewJob> for Job {
 pub fn new_id() -> JobId {
     static LAST: Mutex<u128> = Mutex::new(0);
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    let fresh = u128::from_be_bytes(JobId::new(clock::wall(), fastrand::u128(..)).0);
+    let fresh = u128::from_be_bytes(JobId::new(clock::wall_time(), fastrand::u128(..)).0);
     // Lists are sorted by id, so ids of the same millisecond must ascend too. A larger gap means
     // that the clock was set back, and the id then follows the clock.
     let is_just_behind = last.checked_sub(fresh).is_some_and(|gap| gap < 2 << ID_RANDOM_BITS);

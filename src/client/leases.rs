@@ -30,7 +30,7 @@ impl Client {
         worker: Option<WorkerId>,
     ) -> Result<Leases, Error> {
         let Reply::Leases { default, attempts, more } =
-            self.ask(Request::ListLeases { job, worker }).await?
+            self.request(Request::ListLeases { job, worker }).await?
         else {
             return Err(unexpected_reply());
         };
@@ -50,7 +50,7 @@ impl Client {
     pub async fn forget_worker(&self, worker: WorkerId) -> Result<u64, Error> {
         let mut total = 0;
         loop {
-            let count = match self.ask(Request::ForgetWorker { worker: worker.clone() }).await {
+            let count = match self.request(Request::ForgetWorker { worker: worker.clone() }).await {
                 Ok(Reply::Released { count }) => u64::from(count),
                 Ok(_) => return Err(unexpected_reply()),
                 // The previous request expired the last attempt.

@@ -13,7 +13,7 @@ impl Moment {
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
     /// Subtracts `span`, saturating at zero.
-    pub(crate) fn before(self, span: Duration) -> Self {
+    pub(crate) fn saturating_sub(self, span: Duration) -> Self {
         Self(self.0.saturating_sub(Self(0).after(span).0))
     }
 

@@ -104,8 +104,8 @@ pub struct OutputReader {
 
 #[derive(Debug, Default)]
 struct Emitted {
-    waits: bool,
-    later: bool,
+    waiting: bool,
+    postponed: bool,
     lost: bool,
 }
 
@@ -167,10 +167,10 @@ impl OutputReader {
             }
             clock::sleep_until(self.not_before).await;
             if self.is_full {
-                let output = self.ask_full().await?;
-                self.take_full(output);
-            } else if let Some(output) = self.ask().await? {
-                self.take(output);
+                let output = self.poll_full().await?;
+                self.handle_full_output(output);
+            } else if let Some(output) = self.poll_node().await? {
+                self.handle_output(output);
             }
         }
     }
@@ -188,12 +188,12 @@ impl OutputReader {
 
     /// Polls the attempt's node, or any node if the attempt's node is unknown. Returns `None` if
     /// the attempt's node did not respond.
-    async fn ask(&mut self) -> Result<Option<Output>, Error> {
+    async fn poll_node(&mut self) -> Result<Option<Output>, Error> {
         let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
         let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
         let read = ReadOutput { id, fence, from, over, wait_ms };
         if self.is_relayed
-            && let Some(output) = self.ask_leader(read.clone()).await
+            && let Some(output) = self.poll_leader(read.clone()).await
         {
             return Ok(Some(output));
         }
@@ -207,13 +207,14 @@ impl OutputReader {
             };
             return Ok(Some(*output));
         };
-        let why = match self.client.ask_once(&node, request, now.after(poll + NODE_TIMEOUT)).await {
-            Ok(Reply::Output(output)) => return Ok(Some(*output)),
-            Ok(_) => return Err(unexpected_reply()),
-            Err(why) => why,
-        };
+        let why =
+            match self.client.request_once(&node, request, now.after(poll + NODE_TIMEOUT)).await {
+                Ok(Reply::Output(output)) => return Ok(Some(*output)),
+                Ok(_) => return Err(unexpected_reply()),
+                Err(why) => why,
+            };
         self.node = None;
-        if let Some(output) = self.ask_leader(ReadOutput { wait_ms: 0, ..read }).await {
+        if let Some(output) = self.poll_leader(ReadOutput { wait_ms: 0, ..read }).await {
             return Ok(Some(output));
         }
         if !std::mem::replace(&mut self.emitted.lost, true) {
@@ -224,7 +225,7 @@ impl OutputReader {
     }
 
     /// Reads through the leader. Returns `None` if the leader cannot reach the node either.
-    async fn ask_leader(&mut self, read: ReadOutput) -> Option<Output> {
+    async fn poll_leader(&mut self, read: ReadOutput) -> Option<Output> {
         // It can take as long again until a follower forwards the request.
         let until = clock::now().after(Duration::from_millis(read.wait_ms) + 2 * NODE_TIMEOUT);
         let reply = self.client.call_until(Request::ReadOutputAtLeader(read), None, until).await;
@@ -234,17 +235,17 @@ impl OutputReader {
         output
     }
 
-    async fn ask_full(&self) -> Result<FullOutput, Error> {
+    async fn poll_full(&self) -> Result<FullOutput, Error> {
         // After the end of an attempt, look for a later one.
         let (fence, from) = if self.over { (None, 0) } else { (self.fence, self.from) };
         let request = Request::ReadFullOutput { id: self.id, fence, from, relayed: false };
-        let Reply::FullOutput(output) = self.client.ask(request).await? else {
+        let Reply::FullOutput(output) = self.client.request(request).await? else {
             return Err(unexpected_reply());
         };
         Ok(*output)
     }
 
-    fn take_full(&mut self, output: FullOutput) {
+    fn handle_full_output(&mut self, output: FullOutput) {
         let FullOutput { status, attempt, fence, worker, from, bytes, running, length, .. } =
             output;
         let was_over = self.over && fence == self.fence;
@@ -257,11 +258,11 @@ impl OutputReader {
             let is_outrun = running && !self.follows && self.from > 0 && from > self.from;
             let is_at_end =
                 bytes.is_empty() || is_outrun || Some(from + bytes.len() as u64) == length;
-            self.print(from, bytes);
+            self.emit_bytes(from, bytes);
             if !is_at_end {
                 return;
             }
-            self.print(length.unwrap_or(from), Bytes::new());
+            self.emit_bytes(length.unwrap_or(from), Bytes::new());
             self.over = !running;
             if let Some(worker) = worker.filter(|_| self.over && length.is_none()) {
                 let why = "the attempt ended without a report".into();
@@ -270,7 +271,7 @@ impl OutputReader {
             if self.over && self.follows {
                 return;
             }
-        } else if fence.is_none() && !std::mem::replace(&mut self.emitted.waits, true) {
+        } else if fence.is_none() && !std::mem::replace(&mut self.emitted.waiting, true) {
             self.events.push_back(Heard::Waits);
         }
         self.not_before = clock::now().after(FULL_POLL_PAUSE);
@@ -280,41 +281,41 @@ impl OutputReader {
         }
     }
 
-    fn take(&mut self, output: Output) {
-        let before = self.progress();
+    fn handle_output(&mut self, output: Output) {
+        let before = self.progress_marker();
         // A redirect to another node does not report the job's state.
         self.knows_state |= output.source != Source::Elsewhere;
         match output.source {
             Source::None => {
-                self.failed_attempt(&output);
-                if !std::mem::replace(&mut self.emitted.waits, true) {
+                self.emit_failed_attempt(&output);
+                if !std::mem::replace(&mut self.emitted.waiting, true) {
                     self.events.push_back(Heard::Waits);
                 }
                 self.end_unless_followed(output.status);
             }
             Source::Elsewhere => self.node = output.addr.map(|addr| Addr::from(addr.as_str())),
             Source::Later => {
-                self.begin(&output);
-                if !std::mem::replace(&mut self.emitted.later, true) {
+                self.begin_attempt(&output);
+                if !std::mem::replace(&mut self.emitted.postponed, true) {
                     self.events.push_back(Heard::Later);
                 }
                 self.end_unless_followed(output.status);
             }
-            Source::Live => self.live(output),
-            Source::Kept => self.kept(output),
+            Source::Live => self.emit_live(output),
+            Source::Kept => self.emit_stored(output),
         }
-        if before == self.progress() {
+        if before == self.progress_marker() {
             self.not_before = clock::now().after(POLL_PAUSE);
         }
     }
 
     /// Returns the parts of the state that change when a response contains something new.
-    fn progress(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
+    fn progress_marker(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
         (self.events.len(), self.fence, self.over, self.node.clone())
     }
 
     /// Resets the position if the response is for a new attempt.
-    fn begin(&mut self, output: &Output) {
+    fn begin_attempt(&mut self, output: &Output) {
         let Some(fence) = output.fence.filter(|fence| self.fence != Some(*fence)) else { return };
         (self.fence, self.from, self.received_bytes, self.over) = (Some(fence), 0, 0, false);
         self.emitted = Emitted::default();
@@ -324,19 +325,22 @@ impl OutputReader {
     }
 
     /// Emits the output of the last attempt of a job that waits for a retry.
-    fn failed_attempt(&mut self, output: &Output) {
+    fn emit_failed_attempt(&mut self, output: &Output) {
         if output.bytes.is_empty() || self.fence.is_some() {
             return;
         }
         // An interrupted attempt keeps its number, so there may be no earlier number.
-        self.begin(&Output { attempt: output.attempt.saturating_sub(1).max(1), ..output.clone() });
+        self.begin_attempt(&Output {
+            attempt: output.attempt.saturating_sub(1).max(1),
+            ..output.clone()
+        });
         self.events.extend(output.cut.then_some(Heard::End));
-        self.print(0, output.bytes.clone());
+        self.emit_bytes(0, output.bytes.clone());
         self.over = true;
     }
 
-    fn live(&mut self, output: Output) {
-        self.begin(&output);
+    fn emit_live(&mut self, output: Output) {
+        self.begin_attempt(&output);
         self.emitted.lost = false;
         let Output { from, mut bytes, over, status, .. } = output;
         let has_news = !bytes.is_empty();
@@ -344,27 +348,27 @@ impl OutputReader {
             let left = UNFOLLOWED_BYTES_MAX.saturating_sub(self.received_bytes);
             bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         }
-        self.print(from, bytes);
+        self.emit_bytes(from, bytes);
         self.over |= over;
         if !has_news || self.over || self.received_bytes >= UNFOLLOWED_BYTES_MAX {
             self.end_unless_followed(status);
         }
     }
 
-    fn kept(&mut self, output: Output) {
-        self.begin(&output);
+    fn emit_stored(&mut self, output: Output) {
+        self.begin_attempt(&output);
         let Output { from, bytes, cut, status, .. } = output;
         if cut && !self.over {
             self.events.extend([Heard::End, Heard::Bytes(bytes)]);
         } else if !self.over {
-            self.print(from, bytes);
+            self.emit_bytes(from, bytes);
         }
         self.events.push_back(Heard::Over(status));
         self.is_done = true;
     }
 
     /// Emits bytes that start at offset `from`, and reports any gap before them.
-    fn print(&mut self, from: u64, bytes: Bytes) {
+    fn emit_bytes(&mut self, from: u64, bytes: Bytes) {
         let dropped = from.saturating_sub(self.from);
         if dropped > 0 {
             self.events.push_back(Heard::Dropped(dropped));
@@ -394,7 +398,7 @@ mod tests {
         for (follows, expected) in [(false, UNFOLLOWED_BYTES_MAX), (true, 300_000)] {
             let mut reader = OutputReader { follows, ..client.output(JobId([1; 16])) };
             for from in [0, 100_000, 200_000] {
-                reader.take(Output {
+                reader.handle_output(Output {
                     status: Status::Running,
                     attempt: 1,
                     fence: Some(Fence(1)),

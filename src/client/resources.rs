@@ -12,7 +12,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
     pub async fn usage(&self, id: JobId) -> Result<JobUsage, Error> {
-        let Reply::Usage(usage) = self.ask(Request::GetUsage { id }).await? else {
+        let Reply::Usage(usage) = self.request(Request::GetUsage { id }).await? else {
             return Err(unexpected_reply());
         };
         Ok(*usage)
@@ -24,7 +24,8 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn resources(&self) -> Result<Vec<WorkerResources>, Error> {
-        let Reply::Resources(all) = self.ask(Request::ListResources { worker: None }).await? else {
+        let Reply::Resources(all) = self.request(Request::ListResources { worker: None }).await?
+        else {
             return Err(unexpected_reply());
         };
         Ok(all)

@@ -30,9 +30,9 @@ const _: () = assert!(4 * INTERVAL_MAX_MS <= RULE_KEEPS_MS);
 const SWEEP_REQUESTS_MAX: usize = 32;
 
 /// Pause after a node ends a poll early without a result.
-const EARLY_ANSWER_PAUSE: Duration = Duration::from_millis(50);
+const EARLY_RESPONSE_PAUSE: Duration = Duration::from_millis(50);
 
-pub(crate) type Waited = Result<JobView, Refusal>;
+pub(crate) type WaitResult = Result<JobView, Refusal>;
 
 #[derive(Debug)]
 pub(crate) struct Poll {
@@ -51,17 +51,17 @@ pub(crate) struct Poll {
 #[derive(Debug)]
 struct Slot {
     id: JobId,
-    latest: Option<Box<Waited>>,
+    latest: Option<Box<WaitResult>>,
 }
 
 /// The jobs being waited for. Positions are numbered from the first job that was added.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitSet {
     slots: VecDeque<Slot>,
     /// Position of the first slot.
     first: usize,
     /// Positions without a final result.
-    open: BTreeSet<usize>,
+    unfinished: BTreeSet<usize>,
     /// No more jobs will be added.
     is_complete: bool,
     held_bytes: usize,
@@ -77,18 +77,18 @@ pub(crate) struct Waiting {
     not_before: Moment,
 }
 
-impl Waiting {
+impl WaitSet {
     pub(crate) fn new(held_bytes_max: usize) -> Self {
         Self { held_bytes_max, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, id: JobId) {
-        self.open.insert(self.first + self.slots.len());
+        self.unfinished.insert(self.first + self.slots.len());
         self.slots.push_back(Slot { id, latest: None });
         self.has_progress = true;
     }
 
-    pub(crate) fn complete(&mut self) {
+    pub(crate) fn finish_adding(&mut self) {
         self.is_complete = true;
     }
 
@@ -108,7 +108,7 @@ impl Waiting {
             }
             (self.sweep_from, self.sweep_requests_left) = (0, 0);
         }
-        let polled = self.open.len().min((1 + SWEEP_REQUESTS_MAX) * WAIT_JOBS_MAX);
+        let polled = self.unfinished.len().min((1 + SWEEP_REQUESTS_MAX) * WAIT_JOBS_MAX);
         let shortest = INTERVAL_MIN + INTERVAL_PER_JOB * u32::try_from(polled).unwrap_or(0);
         self.interval = match std::mem::take(&mut self.has_progress) {
             true => shortest,
@@ -120,7 +120,7 @@ impl Waiting {
         }
         let end = if is_full { self.first + WAIT_JOBS_MAX } else { usize::MAX };
         let poll = self.poll(0, end)?;
-        let wait = (!self.is_complete || self.open.len() > 1).then_some(self.interval);
+        let wait = (!self.is_complete || self.unfinished.len() > 1).then_some(self.interval);
         Some(Poll { wait, is_sweep: false, ..poll })
     }
 
@@ -131,7 +131,7 @@ impl Waiting {
 
     fn poll(&self, from: usize, end: usize) -> Option<Poll> {
         let positions: Vec<usize> =
-            self.open.range(from..end).take(WAIT_JOBS_MAX).copied().collect();
+            self.unfinished.range(from..end).take(WAIT_JOBS_MAX).copied().collect();
         let slots = || positions.iter().filter_map(|at| self.slots.get(at - self.first));
         let ids: Vec<JobId> = slots().map(|slot| slot.id).collect();
         let has_unseen = slots().any(|slot| slot.latest.is_none());
@@ -141,7 +141,7 @@ impl Waiting {
 
     /// Records the response to a request that was sent at `sent`. Returns the position after the
     /// last job in the response. The response may not have room for all the requested jobs.
-    pub(crate) fn record(&mut self, poll: &Poll, results: Vec<Waited>, sent: Moment) -> usize {
+    pub(crate) fn record(&mut self, poll: &Poll, results: Vec<WaitResult>, sent: Moment) -> usize {
         let mut first_deferred = None;
         let mut is_news = false;
         for (count, (&position, result)) in poll.positions.iter().zip(results).enumerate() {
@@ -156,11 +156,12 @@ impl Waiting {
                 continue;
             }
             if !is_deferred && result.as_ref().ok().is_none_or(|job| job.status.is_final()) {
-                self.open.remove(&position);
+                self.unfinished.remove(&position);
                 (is_news, self.has_progress) = (true, true);
             }
-            self.held_bytes += memory(&result);
-            self.held_bytes -= slot.latest.replace(Box::new(result)).map_or(0, |old| memory(&old));
+            self.held_bytes += estimated_bytes(&result);
+            self.held_bytes -=
+                slot.latest.replace(Box::new(result)).map_or(0, |old| estimated_bytes(&old));
         }
         let end = first_deferred.unwrap_or_else(|| poll.positions.last().map_or(0, |at| at + 1));
         if poll.is_sweep {
@@ -168,8 +169,8 @@ impl Waiting {
         } else {
             self.front_end = end;
             if !is_news {
-                let wait = poll.wait.unwrap_or(EARLY_ANSWER_PAUSE);
-                self.not_before = sent.after(wait.min(EARLY_ANSWER_PAUSE));
+                let wait = poll.wait.unwrap_or(EARLY_RESPONSE_PAUSE);
+                self.not_before = sent.after(wait.min(EARLY_RESPONSE_PAUSE));
             }
         }
         end
@@ -183,24 +184,24 @@ impl Waiting {
 
     /// Removes and returns the next job if its result is final.
     #[cfg(feature = "server")]
-    pub(crate) fn pop_final(&mut self) -> Option<(JobId, Waited)> {
-        if self.open.contains(&self.first) { None } else { self.pop_latest() }
+    pub(crate) fn pop_final(&mut self) -> Option<(JobId, WaitResult)> {
+        if self.unfinished.contains(&self.first) { None } else { self.pop_latest() }
     }
 
     /// Removes the next job and returns its latest response. Returns `None` if the job has no
     /// response yet.
-    pub(crate) fn pop_latest(&mut self) -> Option<(JobId, Waited)> {
+    pub(crate) fn pop_latest(&mut self) -> Option<(JobId, WaitResult)> {
         let result = *self.slots.front_mut()?.latest.take()?;
         let slot = self.slots.pop_front()?;
-        self.open.remove(&self.first);
+        self.unfinished.remove(&self.first);
         self.first += 1;
-        self.held_bytes -= memory(&result);
+        self.held_bytes -= estimated_bytes(&result);
         Some((slot.id, result))
     }
 }
 
 /// Estimates the memory that a response uses.
-fn memory(result: &Waited) -> usize {
+fn estimated_bytes(result: &WaitResult) -> usize {
     let contents = match result {
         Ok(job) => {
             let options = job.options.as_ref().map_or(0, |options| options.memory());
@@ -208,7 +209,7 @@ fn memory(result: &Waited) -> usize {
         }
         Err(refusal) => refusal.message.len(),
     };
-    size_of::<Waited>() + contents
+    size_of::<WaitResult>() + contents
 }
 
 #[cfg(test)]
@@ -216,15 +217,15 @@ mod tests {
     use super::*;
     use crate::types::Millis;
 
-    fn waiting_for(count: u64, held_bytes_max: usize) -> Waiting {
-        let mut waiting = Waiting::new(held_bytes_max);
+    fn waiting_for(count: u64, held_bytes_max: usize) -> WaitSet {
+        let mut waiting = WaitSet::new(held_bytes_max);
         (0..count).for_each(|number| waiting.push(JobId::new(Millis(number), 0)));
-        waiting.complete();
+        waiting.finish_adding();
         waiting
     }
 
     /// Gives a final result for every job but the first.
-    fn answer(poll: &Poll) -> Vec<Waited> {
+    fn respond(poll: &Poll) -> Vec<WaitResult> {
         let result = |position: &usize| match position {
             0 => Err(Refusal::unavailable("later")),
             _ => Err(Refusal::not_found("final")),
@@ -240,9 +241,9 @@ mod tests {
             let now = Moment(turn * 1000);
             let poll = waiting.next_poll(now).unwrap();
             asked += poll.positions.iter().filter(|position| **position > 0).count();
-            waiting.record(&poll, answer(&poll), now);
+            waiting.record(&poll, respond(&poll), now);
         }
-        assert_eq!((asked, waiting.open.len()), (49_999, 1));
+        assert_eq!((asked, waiting.unfinished.len()), (49_999, 1));
         assert_eq!(waiting.next_poll(Moment(60_000)).unwrap().wait, None, "one job: a long poll");
     }
 
@@ -251,8 +252,8 @@ mod tests {
         let mut waiting = waiting_for(5000, 1);
         for turn in 0..10 {
             let poll = waiting.next_poll(Moment(turn * 1000)).unwrap();
-            waiting.record(&poll, answer(&poll), Moment(0));
+            waiting.record(&poll, respond(&poll), Moment(0));
         }
-        assert_eq!(waiting.open.len(), 5000 - WAIT_JOBS_MAX + 1);
+        assert_eq!(waiting.unfinished.len(), 5000 - WAIT_JOBS_MAX + 1);
     }
 }

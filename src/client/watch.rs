@@ -112,7 +112,8 @@ impl Watcher {
         // The first request does not wait, because it only establishes the position.
         let wait_ms = if self.watch.after.is_some() { POLL_MS_MAX } else { 0 };
         let time = self.client.request_timeout;
-        let Watched { events, next } = match self.ask(self.node.clone(), wait_ms, time).await {
+        let Watched { events, next } = match self.poll_node(self.node.clone(), wait_ms, time).await
+        {
             Err(error) if is_gone(&error) => self.try_all_nodes(error).await?,
             Err(error) => {
                 self.node = None;
@@ -142,7 +143,7 @@ impl Watcher {
     }
 
     /// Polls `node`, or any node. The timeout is `wait_ms` plus `time`.
-    async fn ask(
+    async fn poll_node(
         &self,
         node: Option<Addr>,
         wait_ms: u64,
@@ -159,7 +160,7 @@ impl Watcher {
     /// Tries every node, because nodes discard changes at different times.
     async fn try_all_nodes(&mut self, mut error: Error) -> Result<Watched, Error> {
         for addr in self.client.addrs() {
-            match self.ask(Some(addr.clone()), 0, LOOKUP_TIMEOUT).await {
+            match self.poll_node(Some(addr.clone()), 0, LOOKUP_TIMEOUT).await {
                 Ok(watched) => {
                     self.node = Some(addr);
                     return Ok(watched);

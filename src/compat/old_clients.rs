@@ -17,10 +17,12 @@ use crate::jobs::options::Options;
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
-use crate::replica::reads::from_image::{WAITED_BYTES_MAX, answer_for, unreadable, visible_job};
+use crate::replica::reads::from_image::{
+    WAITED_BYTES_MAX, respond_for, unreadable_error, visible_job,
+};
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::reply::waited_bytes_free;
+use crate::wire::reply::wait_bytes_free;
 
 /// The agent strings of those clients. Newer clients append their level.
 const AGENTS: [&str; 2] = [CLI_AGENT, "raftq client/0.1.0"];
@@ -31,7 +33,7 @@ const CLI_AGENT: &str = "raftq cli/0.1.0";
 const OMITTED: &str = "RAFTQ_ENV_OMITTED";
 
 /// Returns whether a client cannot read large maps.
-pub(crate) fn is_old(agent: &str) -> bool {
+pub(crate) fn is_old_client(agent: &str) -> bool {
     AGENTS.contains(&agent)
 }
 
@@ -41,16 +43,16 @@ pub(crate) fn is_old_cli(agent: &str) -> bool {
 }
 
 /// Responds to a request of an old command line from an image.
-pub(crate) fn answer_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
+pub(crate) fn respond_to_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
     if let Request::WaitJobs { ids, .. } = request {
-        return waited_in_one_response(machine, ids, pass);
+        return single_wait_response(machine, ids, pass);
     }
-    answer_for(machine, request, Some(pass))
+    respond_for(machine, request, Some(pass))
 }
 
 /// Responds to a wait of a client that cannot request a job again. If a large output does not fit,
 /// a notice replaces it, and the job is marked as truncated.
-fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
+fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
     let job = |id: &JobId| visible_job(machine, *id, Some(pass));
     let large_output = |id: &JobId| {
         let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
@@ -61,7 +63,7 @@ fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Repl
         Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
     };
     let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
-    let mut bytes_left = waited_bytes_free(&results).min(WAITED_BYTES_MAX);
+    let mut bytes_left = wait_bytes_free(&results).min(WAITED_BYTES_MAX);
     let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
         let view = result?;
         let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());
@@ -69,7 +71,7 @@ fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Repl
             return Ok(view);
         };
         bytes_left = rest;
-        job(id)?.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
+        job(id)?.with_output(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().zip(results).map(complete).collect())
 }
@@ -97,13 +99,13 @@ pub(crate) fn is_unreadable(reply: &Reply) -> bool {
 }
 
 /// Returns a response in which no job or cron has more variables than an old client accepts.
-pub(crate) fn shortened(reply: &Reply) -> Reply {
+pub(crate) fn with_shortened_env(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
-    shorten(&mut reply);
+    shorten_reply(&mut reply);
     reply
 }
 
-fn shorten(reply: &mut Reply) {
+fn shorten_reply(reply: &mut Reply) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these show options")]
     match reply {
         Reply::Job(job) => shorten_env(&mut job.options),
@@ -114,7 +116,7 @@ fn shorten(reply: &mut Reply) {
         Reply::Crons { crons, .. } => {
             crons.iter_mut().for_each(|cron| shorten_env(&mut cron.options));
         }
-        Reply::ReadAt { reply, .. } => shorten(reply),
+        Reply::ReadAt { reply, .. } => shorten_reply(reply),
         _ => {}
     }
 }

@@ -23,7 +23,7 @@ impl ReadArgs {
         checkpoints: bool,
         session: &Session,
     ) -> JobRecord {
-        let (id, mut record) = (job.id, JobRecord::bare(job));
+        let (id, mut record) = (job.id, JobRecord::from_view(job));
         if record.job.fence.is_none() || !session.async_client().has_seen_level(Level::RESILIENCE) {
             return record;
         }
@@ -52,7 +52,7 @@ impl ReadArgs {
     fn lease_of(self, job: &JobView, session: &Session) -> Result<Option<RunningLease>, Failure> {
         let reasons = Self { show_index: false, ..self }.explain(job.id, session)?.reasons;
         let is_same_attempt = |it: &JobReason| matches!(it, JobReason::Running { fence, .. } if Some(*fence) == job.fence);
-        Ok(reasons.iter().any(is_same_attempt).then(|| RunningLease::described_by(&reasons)))
+        Ok(reasons.iter().any(is_same_attempt).then(|| RunningLease::from_reasons(&reasons)))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::compat::assignment::Assignment;
 use crate::compat::reason::Explanation;
-use crate::format::why::{WhyShape, line};
+use crate::format::why::{WhyShape, reason_line};
 use crate::jobs::resources::Resources;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -65,5 +65,5 @@ impl From<&Explanation> for WhyShape {
 #[must_use]
 pub fn lines(explanation: &Explanation) -> Vec<String> {
     let why = explanation.to_detailed();
-    why.reasons.iter().map(|reason| line(&why, reason)).collect()
+    why.reasons.iter().map(|reason| reason_line(&why, reason)).collect()
 }

@@ -111,7 +111,7 @@ pub(crate) fn parse_with_options(
     let mut reader = Reader { users, has_users, env, name: None, options: None, notes };
     let mut lines = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let Some(read) = reader.line(number, line.trim()).transpose() else { continue };
+        let Some(read) = reader.parse_line(number, line.trim()).transpose() else { continue };
         let options = reader.options.take_if(|_| !matches!(read, Ok(Item::Variable(_))));
         let line = Line { number, read, notes: std::mem::take(&mut reader.notes) };
         lines.push((line, options.map(|(_, text)| text)));
@@ -144,13 +144,13 @@ fn options_text<'a>((label, text): (&str, &'a str)) -> Option<&'a str> {
 }
 
 impl Reader<'_> {
-    fn line(&mut self, number: usize, line: &str) -> Result<Option<Item>, String> {
+    fn parse_line(&mut self, number: usize, line: &str) -> Result<Option<Item>, String> {
         if line.is_empty() || line.starts_with('#') {
             let comment = line.trim_start_matches('#').trim_start();
             if let Some(name) = comment.strip_prefix("name:") {
                 self.name = Some(name.trim().into());
             } else if let Some(text) = comment.split_at_checked(8).and_then(options_text) {
-                self.options_comment(number, text.trim());
+                self.add_options_comment(number, text.trim());
             } else if split_schedule(comment).is_ok() {
                 // A commented-out entry's name and options must not apply to the next entry.
                 (self.name, self.options) = (None, None);
@@ -163,22 +163,23 @@ impl Reader<'_> {
             // Kubernetes and Go's cron libraries put the zone on the same line.
             Some(("CRON_TZ" | "TZ", value)) if split_schedule(first_word(value).1).is_ok() => {
                 let (zone, rest) = first_word(value);
-                self.entry(rest, Some(zone.into()))
+                self.parse_entry(rest, Some(zone.into()))
             }
             Some((name, _)) if name.starts_with("export ") => {
                 Err("a crontab has no `export`: remove that word".into())
             }
             Some((name, value)) if !name.contains(char::is_whitespace) => {
-                self.variable(unquoted(name), unquoted(value))
+                self.parse_variable(unquote(name), unquote(value))
             }
-            Some(_) | None => {
-                self.entry(line, self.env.get("CRON_TZ").filter(|zone| !zone.is_empty()).cloned())
-            }
+            Some(_) | None => self.parse_entry(
+                line,
+                self.env.get("CRON_TZ").filter(|zone| !zone.is_empty()).cloned(),
+            ),
         };
         item.map(Some)
     }
 
-    fn options_comment(&mut self, number: usize, text: &str) {
+    fn add_options_comment(&mut self, number: usize, text: &str) {
         // Older files may have ordinary comments that start with `options:`.
         if !text.starts_with("--") && text != "none" {
             let note = "is treated as a comment: write flags, as in `# options: --retries 3`";
@@ -190,7 +191,7 @@ impl Reader<'_> {
         }
     }
 
-    fn variable(&mut self, name: &str, value: &str) -> Result<Item, String> {
+    fn parse_variable(&mut self, name: &str, value: &str) -> Result<Item, String> {
         variable_fault(name, value).map_or(Ok(()), Err)?;
         let note = match name {
             "MAILTO" if !value.is_empty() => Some(NO_MAIL.text()),
@@ -209,7 +210,7 @@ impl Reader<'_> {
         Ok(Item::Variable(name.into()))
     }
 
-    fn entry(&mut self, line: &str, zone: Option<String>) -> Result<Item, String> {
+    fn parse_entry(&mut self, line: &str, zone: Option<String>) -> Result<Item, String> {
         let name = self
             .name
             .take()
@@ -220,8 +221,8 @@ impl Reader<'_> {
                 "unknown time zone `{zone}`: use a city name, such as CRON_TZ=Europe/Berlin"
             ));
         }
-        let (command, input) = split_input(self.after_user(rest)?);
-        command_fault(&command, input.is_some()).map_or(Ok(()), Err)?;
+        let (command, input) = split_input(self.strip_user(rest)?);
+        command_error(&command, input.is_some()).map_or(Ok(()), Err)?;
         self.notes.extend(schedule::either_day(&spec));
         if input.is_some() {
             self.notes.push(
@@ -242,7 +243,7 @@ impl Reader<'_> {
     }
 
     /// Strips the user name, if there is one.
-    fn after_user<'t>(&mut self, text: &'t str) -> Result<&'t str, String> {
+    fn strip_user<'t>(&mut self, text: &'t str) -> Result<&'t str, String> {
         let (word, rest) = first_word(text);
         let is_name = word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
@@ -291,7 +292,7 @@ fn first_word(text: &str) -> (&str, &str) {
         .map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
-fn unquoted(text: &str) -> &str {
+fn unquote(text: &str) -> &str {
     ['"', '\'']
         .iter()
         .find_map(|mark| text.strip_prefix(*mark)?.strip_suffix(*mark))
@@ -360,7 +361,7 @@ fn split_input(text: &str) -> (String, Option<String>) {
 }
 
 /// Detects a command that would fail on every run.
-fn command_fault(command: &str, has_input: bool) -> Option<String> {
+fn command_error(command: &str, has_input: bool) -> Option<String> {
     let last = command.rsplit(' ').next().unwrap_or_default();
     let backslashes = command.len() - command.trim_end_matches('\\').len();
     let why = if command.is_empty() {

@@ -24,13 +24,13 @@ pub fn moment(at: Millis) -> String {
     let (days, ms_of_day) = (at.0 / 86_400_000, at.0 % 86_400_000);
     let (hour, minute) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
     let (second, ms) = (ms_of_day / 1000 % 60, ms_of_day % 1000);
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_date(days);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
 /// Converts days since 1970-01-01 to a Gregorian date. The algorithm uses 400-year eras. Its years
 /// start on 1 March, so that a leap day is the last day of the year.
-fn civil(days: u64) -> (u64, u64, u64) {
+fn civil_date(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
     let year_of_era =
@@ -53,7 +53,7 @@ pub fn quote(word: &str) -> String {
 }
 
 /// Writes `1 job` or `2 jobs`.
-pub(crate) fn counted_jobs(jobs: u64) -> String {
+pub(crate) fn format_job_count(jobs: u64) -> String {
     if jobs == 1 { "1 job".into() } else { format!("{jobs} jobs") }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn command_line(words: &[String]) -> String {
 }
 
 /// Formats a number with commas between groups of three digits.
-pub(crate) fn grouped(number: u64) -> String {
+pub(crate) fn with_thousands_separators(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (at, digit) in digits.chars().enumerate() {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn thousands_are_separated() {
-        let shown = [0, 12, 999, 1000, 1_234_567].map(grouped);
+        let shown = [0, 12, 999, 1000, 1_234_567].map(with_thousands_separators);
         assert_eq!(shown, ["0", "12", "999", "1,000", "1,234,567"]);
     }
 

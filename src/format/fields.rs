@@ -15,7 +15,7 @@ use crate::jobs::command_setup::variable_fault;
 use crate::jobs::lease::Lease;
 
 /// Maximum length of a command that is quoted in an error.
-const REPEATED_BYTES_MAX: usize = 200;
+const QUOTED_BYTES_MAX: usize = 200;
 
 /// Parses a value in the same way as the command line.
 pub(crate) fn from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
@@ -54,7 +54,7 @@ where
 }
 
 /// Reads variables as an object, a `NAME=VALUE` string, or a list of such strings.
-pub(super) fn variables<'de, D: Deserializer<'de>>(
+pub(super) fn deserialize_variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<Variable>>, D::Error> {
     let pair = |(name, value): (String, Word)| {
@@ -64,35 +64,35 @@ pub(super) fn variables<'de, D: Deserializer<'de>>(
     let variables = Option::<Pairs>::deserialize(deserializer)?.map(|written| match written {
         Pairs::One(text) => text.parse().map(|variable| vec![variable]),
         Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Pairs::Object(pairs) => present(pairs).map(pair).collect(),
+        Pairs::Object(pairs) => non_null_members(pairs).map(pair).collect(),
     });
     variables.transpose().map_err(D::Error::custom)
 }
 
 /// Reads metadata as an object, a `NAME=VALUE` string, or a list of such strings.
-pub(super) fn metadata<'de, D: Deserializer<'de>>(
+pub(super) fn deserialize_metadata<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<MetaEntry>>, D::Error> {
     let entries = Option::<Pairs>::deserialize(deserializer)?.map(|pairs| match pairs {
         Pairs::One(text) => text.parse().map(|entry| vec![entry]),
         Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Pairs::Object(pairs) => {
-            present(pairs).map(|(name, value)| MetaEntry::new(name, value.text())).collect()
-        }
+        Pairs::Object(pairs) => non_null_members(pairs)
+            .map(|(name, value)| MetaEntry::new(name, value.text()))
+            .collect(),
     });
     entries.transpose().map_err(D::Error::custom)
 }
 
 /// Reads needs as an object, a `NAME=AMOUNT` string, or a list of such strings.
-pub(crate) fn needs<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_needs<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<NeedList>>, D::Error> {
     let texts = Option::<Pairs<Count>>::deserialize(deserializer)?.map(|pairs| match pairs {
         Pairs::One(text) => vec![text],
         Pairs::Many(texts) => texts,
-        Pairs::Object(pairs) => {
-            present(pairs).map(|(name, amount)| format!("{name}={}", amount.text())).collect()
-        }
+        Pairs::Object(pairs) => non_null_members(pairs)
+            .map(|(name, amount)| format!("{name}={}", amount.text()))
+            .collect(),
     });
     let parse =
         |texts: Vec<String>| texts.iter().map(|text| text.parse()).collect::<Result<_, String>>();
@@ -108,13 +108,13 @@ enum Pairs<V = Word> {
 }
 
 /// Skips the members whose value is `null`.
-fn present<V>(object: BTreeMap<String, Option<V>>) -> impl Iterator<Item = (String, V)> {
+fn non_null_members<V>(object: BTreeMap<String, Option<V>>) -> impl Iterator<Item = (String, V)> {
     object.into_iter().filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Reads a whole number. Also accepts `3.0`, because data analysis tools use floats for any column
 /// with an empty cell.
-pub(crate) fn counted<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn whole_number<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -125,7 +125,7 @@ where
         .map_err(D::Error::custom)
 }
 
-pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
+pub(super) fn deserialize_milliseconds<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<u64>, D::Error> {
     let invalid = || D::Error::custom("expected a whole number of milliseconds, such as 30000");
@@ -134,7 +134,7 @@ pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
 }
 
 /// Reads one whole number, or a list of them.
-pub(super) fn all_counted<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
+pub(super) fn whole_numbers<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -160,7 +160,7 @@ where
 
 /// Reads a list of arguments, or a program name alone. Rejects a single string that a shell would
 /// split into several words.
-pub(super) fn command<'de, D: Deserializer<'de>>(
+pub(super) fn deserialize_command<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
     struct Command;
@@ -181,7 +181,7 @@ pub(super) fn command<'de, D: Deserializer<'de>>(
                 return Ok(Some(vec![text.into()]));
             }
             let line =
-                serde_json::Value::from(if text.len() > REPEATED_BYTES_MAX { "..." } else { text });
+                serde_json::Value::from(if text.len() > QUOTED_BYTES_MAX { "..." } else { text });
             Err(E::custom(format!(
                 r#"expected a list of words; for a shell command line, write ["sh","-c",{line}]"#
             )))

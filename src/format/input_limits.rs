@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use crate::jobs::command_setup::STDIN_BYTES_MAX;
 use crate::jobs::job::BODY_BYTES_MAX;
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 
 /// Maximum number of items in the lists `jobs` and `ids`.
 pub(crate) const JOBS_MAX: usize = 10_000;
@@ -60,12 +60,12 @@ pub(crate) fn check_tree(text: &[u8]) -> Result<(), String> {
 }
 
 /// Removes the middle of a very long error message. Its ends name the field and the reason.
-pub(crate) fn abridged(message: &str) -> Cow<'_, str> {
+pub(crate) fn abridge(message: &str) -> Cow<'_, str> {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message.into();
     }
     let (_, end) = message.split_at(message.floor_char_boundary(message.len() - EXCERPT_BYTES));
-    format!("{} [...] {end}", cut(message, EXCERPT_BYTES)).into()
+    format!("{} [...] {end}", truncate(message, EXCERPT_BYTES)).into()
 }
 
 /// The top-level object, or an item of its list `jobs`.
@@ -101,11 +101,11 @@ impl<'a> Scan<'a> {
                     self.job.take_if(|_| self.depth < 2);
                     continue;
                 }
-                b'[' | b'{' => self.value(true).map(|()| self.depth += 1),
+                b'[' | b'{' => self.count_value(true).map(|()| self.depth += 1),
                 b'"' => {
                     let string;
                     (string, rest) = split_string(rest);
-                    self.string(string, rest.trim_ascii_start().starts_with(b":"))
+                    self.check_string(string, rest.trim_ascii_start().starts_with(b":"))
                 }
                 _ => {
                     while let [b'0'..=b'9' | b'a'..=b'z' | b'E' | b'.' | b'+' | b'-', after @ ..] =
@@ -113,10 +113,10 @@ impl<'a> Scan<'a> {
                     {
                         rest = after;
                     }
-                    self.value(false)
+                    self.count_value(false)
                 }
             };
-            checked.map_err(|why| self.locate(why))?;
+            checked.map_err(|why| self.with_position(why))?;
         }
         Ok(self.values)
     }
@@ -125,9 +125,9 @@ impl<'a> Scan<'a> {
         self.job.as_mut().unwrap_or(&mut self.request)
     }
 
-    fn string(&mut self, string: &'a [u8], is_key: bool) -> Result<(), String> {
+    fn check_string(&mut self, string: &'a [u8], is_key: bool) -> Result<(), String> {
         if !is_key {
-            self.value(false)?;
+            self.count_value(false)?;
         } else if self.depth == if self.job.is_some() { 3 } else { 1 } {
             self.scope().key = string;
         }
@@ -137,7 +137,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    fn value(&mut self, is_container: bool) -> Result<(), String> {
+    fn count_value(&mut self, is_container: bool) -> Result<(), String> {
         if !self.is_tree {
             if self.depth == 2 && matches!(self.request.key, b"jobs" | b"ids") {
                 self.jobs += 1;
@@ -169,7 +169,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Prefixes an error with the position of the scan.
-    fn locate(&mut self, mut why: String) -> String {
+    fn with_position(&mut self, mut why: String) -> String {
         let key = self.scope().key;
         if (1..=KEY_BYTES_MAX).contains(&key.len()) {
             why = format!("{}: {why}", key.escape_ascii());
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn a_long_message_keeps_its_ends() {
         let message = format!("ttl: `{}` is invalid", "\u{20ac}".repeat(1000));
-        let short = abridged(&message);
+        let short = abridge(&message);
         assert!(short.len() < 400 && short.starts_with("ttl: ") && short.ends_with("is invalid"));
     }
 }

@@ -15,8 +15,8 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    all_counted, command, counted, from_str, lease_or_auto, metadata, milliseconds, needs,
-    one_or_many, variables,
+    deserialize_command, deserialize_metadata, deserialize_milliseconds, deserialize_needs,
+    deserialize_variables, from_str, lease_or_auto, one_or_many, whole_number, whole_numbers,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
@@ -45,7 +45,7 @@ use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 pub struct JobOptions {
     /// Priority from 0 to 9; higher priorities start first [default: 5].
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "counted")]
+    #[serde(deserialize_with = "whole_number")]
     pub priority: Option<Priority>,
 
     /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
@@ -88,7 +88,7 @@ pub struct JobOptions {
 
     /// Number of retries after a failed attempt [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "counted")]
+    #[serde(deserialize_with = "whole_number")]
     pub retries: Option<Times>,
 
     /// Delay before the first retry. The delay doubles with each retry [default: 1s].
@@ -105,7 +105,7 @@ pub struct JobOptions {
     /// stopped after the job has run for at least a second. A worker crash is not an interruption.
     /// It counts toward a separate limit of max(3, retries + 1) attempts [default: no limit].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "counted")]
+    #[serde(deserialize_with = "whole_number")]
     pub interruptions: Option<Times>,
 
     /// How long an attempt may run without contact with a leader, from 3s to 24h. If its host dies,
@@ -137,14 +137,14 @@ pub struct JobOptions {
     /// Take this many of the worker's slots, for example one per core. A command sees RAFTQ_SLOTS
     /// [default: 1].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "counted")]
+    #[serde(deserialize_with = "whole_number")]
     #[schemars(description = "How many of its worker's slots the job takes. The default is 1.")]
     pub slots: Option<u32>,
 
     /// Wait for this amount of a resource, such as gpu=1 or mem=24GiB (see node --resource). A
     /// command sees RAFTQ_RESOURCE_NAME, and is killed if it exceeds mem. Repeatable.
     #[arg(long, value_name = "NAME=AMOUNT")]
-    #[serde(alias = "needs", deserialize_with = "needs")]
+    #[serde(alias = "needs", deserialize_with = "deserialize_needs")]
     #[schemars(description = "The resources that the job needs: an object of amounts such as 1 \
         or \"24GiB\", or a list of NAME=AMOUNT.")]
     #[schemars(with = "Option<Amounts>")]
@@ -195,7 +195,7 @@ pub struct JobOptions {
     /// Attach metadata, up to 16 entries of 2 KiB in total. A command sees RAFTQ_META_NAME, and
     /// TRACEPARENT for the name traceparent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
-    #[serde(deserialize_with = "metadata")]
+    #[serde(deserialize_with = "deserialize_metadata")]
     #[schemars(
         description = "Metadata, up to 16 entries of 2 KiB in total: an object, or a list \
         of NAME=VALUE."
@@ -226,7 +226,7 @@ pub struct JobOptions {
     /// Set an environment variable. If you omit the value, it is taken from your environment.
     /// Repeatable. Anyone who can see the job can read the value.
     #[arg(long, value_name = "NAME[=VALUE]")]
-    #[serde(deserialize_with = "variables")]
+    #[serde(deserialize_with = "deserialize_variables")]
     #[schemars(description = "Environment variables: an object, or a list of NAME=VALUE.")]
     #[schemars(with = "Option<Pairs>")]
     pub env: Option<Vec<Variable>>,
@@ -261,14 +261,14 @@ pub struct JobOptions {
 
     /// Exit codes that count as success, such as 0,1 for grep [default: 0].
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
+    #[serde(alias = "ok_codes", deserialize_with = "whole_numbers")]
     #[schemars(description = "Exit codes that count as success. The default is 0.")]
     #[schemars(with = "Option<OneOrMany<u8>>")]
     pub ok_codes: Option<Vec<ExitCodes>>,
 
     /// Exit codes that fail the job without a retry, such as 2,65.
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "final_codes", deserialize_with = "all_counted")]
+    #[serde(alias = "final_codes", deserialize_with = "whole_numbers")]
     #[schemars(description = "Exit codes that fail the job without a retry.")]
     #[schemars(with = "Option<OneOrMany<u8>>")]
     pub final_codes: Option<Vec<ExitCodes>>,
@@ -303,42 +303,42 @@ pub struct JobOptions {
     // The durations as a response names them. See `resolve_milliseconds`.
     /// `in` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "delay_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "delay_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub delay_ms: Option<u64>,
     /// `ttl` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "ttl_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "ttl_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub ttl_ms: Option<u64>,
     /// `job-timeout` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "timeout_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "timeout_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub timeout_ms: Option<u64>,
     /// `backoff` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "backoff_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "backoff_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub backoff_ms: Option<u64>,
     /// `backoff-max` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "backoff_max_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "backoff_max_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub backoff_max_ms: Option<u64>,
     /// `unique-for` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "unique_for_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "unique_for_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub unique_for_ms: Option<u64>,
     /// `kill-after` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "kill_after_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "kill_after_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub kill_after_ms: Option<u64>,
     /// `lease` in milliseconds.
     #[arg(skip)]
-    #[serde(rename = "lease_ms", deserialize_with = "milliseconds")]
+    #[serde(rename = "lease_ms", deserialize_with = "deserialize_milliseconds")]
     #[schemars(skip)]
     pub lease_ms: Option<u64>,
 
@@ -346,7 +346,7 @@ pub struct JobOptions {
     // only if one struct has all of them.
     /// A program and its arguments, which a node runs.
     #[arg(skip)]
-    #[serde(deserialize_with = "command")]
+    #[serde(deserialize_with = "deserialize_command")]
     #[schemars(length(min = 1))]
     pub command: Option<Vec<String>>,
     /// A payload for your own worker: a text, or any other JSON value, which is kept verbatim.
@@ -586,37 +586,37 @@ impl JobOptions {
                 flags.push_str(&format!(" --{name} {}", quote(&value.to_string())));
             }
         };
-        flag("priority", shown(&self.priority));
-        flag("group", shown(&self.group));
-        flag("in", shown(&self.delay));
-        flag("at", shown(&self.at));
-        flag("ttl", shown(&self.ttl));
-        flag("job-timeout", shown(&self.job_timeout));
-        flag("retries", shown(&self.retries));
-        flag("interruptions", shown(&self.interruptions));
-        flag("lease", shown(&self.lease));
-        flag("backoff", shown(&self.backoff));
-        flag("backoff-max", shown(&self.backoff_max));
+        flag("priority", as_display(&self.priority));
+        flag("group", as_display(&self.group));
+        flag("in", as_display(&self.delay));
+        flag("at", as_display(&self.at));
+        flag("ttl", as_display(&self.ttl));
+        flag("job-timeout", as_display(&self.job_timeout));
+        flag("retries", as_display(&self.retries));
+        flag("interruptions", as_display(&self.interruptions));
+        flag("lease", as_display(&self.lease));
+        flag("backoff", as_display(&self.backoff));
+        flag("backoff-max", as_display(&self.backoff_max));
         self.tags.iter().flatten().for_each(|tag| flag("tag", Some(tag)));
-        flag("slots", shown(&self.slots));
+        flag("slots", as_display(&self.slots));
         self.need.iter().flatten().for_each(|need| flag("need", Some(need)));
-        flag("unique", shown(&self.unique));
-        flag("unique-for", shown(&self.unique_for));
-        flag("unique-until", shown(&self.unique_until));
+        flag("unique", as_display(&self.unique));
+        flag("unique-for", as_display(&self.unique_for));
+        flag("unique-until", as_display(&self.unique_until));
         self.after.iter().flatten().for_each(|id| flag("after", Some(id)));
-        flag("after-failed", shown(&self.after_failed));
-        flag("in-batch", shown(&self.in_batch));
+        flag("after-failed", as_display(&self.after_failed));
+        flag("in-batch", as_display(&self.in_batch));
         self.meta.iter().flatten().for_each(|entry| flag("meta", Some(entry)));
-        flag("keep-output", shown(&self.keep_output));
-        flag("on-failure", shown(&self.on_failure));
-        flag("chdir", shown(&self.chdir));
+        flag("keep-output", as_display(&self.keep_output));
+        flag("on-failure", as_display(&self.on_failure));
+        flag("chdir", as_display(&self.chdir));
         self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
-        flag("stdout", shown(&self.stdout));
-        flag("stderr", shown(&self.stderr));
-        flag("kill-after", shown(&self.kill_after));
+        flag("stdout", as_display(&self.stdout));
+        flag("stderr", as_display(&self.stderr));
+        flag("kill-after", as_display(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
         self.final_codes.iter().flatten().for_each(|codes| flag("final-codes", Some(codes)));
-        flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
+        flag("stdin", as_display(&self.stdin_file.as_ref().map(|path| path.display())));
         if self.at_most_once == Some(true) {
             flags.push_str(" --at-most-once");
         }
@@ -630,7 +630,7 @@ impl JobOptions {
     }
 }
 
-fn shown<T: Display>(value: &Option<T>) -> Option<&dyn Display> {
+fn as_display<T: Display>(value: &Option<T>) -> Option<&dyn Display> {
     value.as_ref().map(|value| value as &dyn Display)
 }
 

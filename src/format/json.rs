@@ -139,7 +139,7 @@ impl JobShape {
     }
 
     /// Like [`JobShape::whole`], with the job's lease, usage and checkpoints.
-    pub(crate) fn of_record(record: &JobRecord) -> Self {
+    pub(crate) fn from_record(record: &JobRecord) -> Self {
         let JobRecord { job, lease, usage, checkpoints, stale_inputs } = record;
         let usage = usage.as_ref().zip(job.fence);
         Self {
@@ -184,7 +184,7 @@ impl From<&JobView> for JobShape {
             stdout_cut: job.is_stdout_cut(),
             stdout_base64: base64_unless_text(&stdout),
             error,
-            cause: Cause::of_job(job).map(Cause::as_str),
+            cause: Cause::from_job(job).map(Cause::as_str),
             note,
             created_ms: Number(job.created_ms.0),
             started_ms: job.started_ms.map(|at| Number(at.0)),
@@ -267,7 +267,7 @@ struct OptionsShape {
 impl OptionsShape {
     /// These options are always present, in this order. Other options appear only if they differ
     /// from the default.
-    const ALWAYS: [&str; 5] = ["priority", "tags", "retries", "timeout_ms", "ttl_ms"];
+    const ALWAYS_SHOWN: [&str; 5] = ["priority", "tags", "retries", "timeout_ms", "ttl_ms"];
 }
 
 impl JsonSchema for OptionsShape {
@@ -276,7 +276,7 @@ impl JsonSchema for OptionsShape {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        schema::job_options(generator, &Self::ALWAYS)
+        schema::job_options(generator, &Self::ALWAYS_SHOWN)
     }
 }
 
@@ -285,7 +285,7 @@ impl Serialize for OptionsShape {
         let options = self.options.as_deref().unwrap_or(Options::NONE);
         let is_tied = !options.after.is_empty() || options.hold;
         let mut map = serializer.serialize_map(None)?;
-        for always in Self::ALWAYS {
+        for always in Self::ALWAYS_SHOWN {
             for (name, _, value) in options.rows().filter(|(name, ..)| *name == always) {
                 map.serialize_entry(name, &OptionShape(value))?;
             }
@@ -297,7 +297,7 @@ impl Serialize for OptionsShape {
             } else if let Some(setup) = options.setup.as_ref().filter(|_| differs && name == "need")
             {
                 map.serialize_entry(name, &setup.need)?;
-            } else if differs && !Self::ALWAYS.contains(&name) {
+            } else if differs && !Self::ALWAYS_SHOWN.contains(&name) {
                 map.serialize_entry(name, &OptionShape(value))?;
             }
         }

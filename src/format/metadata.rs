@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::format::values;
-use crate::jobs::metadata::{Metadata, entry_fault};
-use crate::jobs::output_limit::keep_output_fault;
+use crate::jobs::metadata::{Metadata, entry_error};
+use crate::jobs::output_limit::keep_output_error;
 
 /// One metadata entry, written `NAME=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct MetaEntry {
 
 impl MetaEntry {
     pub(crate) fn new(name: String, value: String) -> Result<Self, String> {
-        entry_fault(&name, &value).map_or(Ok(Self { name, value }), Err)
+        entry_error(&name, &value).map_or(Ok(Self { name, value }), Err)
     }
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn meta_filter(entries: &[MetaEntry]) -> Result<Metadata, String> {
     let meta: Metadata = entries.iter().map(|it| (&*it.name, &*it.value)).collect();
     match entries.iter().find(|it| meta.get(&it.name) != Some(&it.value)) {
         Some(it) => Err(format!("meta: {} is given with two values: keep one", it.name)),
-        None => meta.fault().map_or(Ok(meta), Err),
+        None => meta.validation_error().map_or(Ok(meta), Err),
     }
 }
 
@@ -54,7 +54,7 @@ impl FromStr for OutputSize {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let bytes = values::size(text)?;
-        keep_output_fault(bytes).map_or(Ok(Self(u32::try_from(bytes).unwrap_or(u32::MAX))), Err)
+        keep_output_error(bytes).map_or(Ok(Self(u32::try_from(bytes).unwrap_or(u32::MAX))), Err)
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) enum TimeError {
 }
 
 impl TimeError {
-    pub(super) fn with(advice: Option<String>) -> Self {
+    pub(super) fn with_advice(advice: Option<String>) -> Self {
         advice.map_or(Self::Unrecognized, Self::Advice)
     }
 }
@@ -45,14 +45,18 @@ impl NaturalTime {
         let mut parsed = Self::default();
         while let Some(word) = words.next() {
             if let Some((from, to)) = word.split_once('-')
-                && time_of_day(from).zip(time_of_day(to)).is_some_and(|(from, to)| from < to)
+                && parse_time_of_day(from)
+                    .zip(parse_time_of_day(to))
+                    .is_some_and(|(from, to)| from < to)
             {
                 return Err(TimeError::Advice(format!(
                     "write one time, such as {from}. If {to} is an offset, write '{from} UTC-{to}'"
                 )));
             }
             let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
-            parsed.take(&format!("{word}{half}")).ok_or_else(|| TimeError::with(advice(word)))?;
+            parsed
+                .consume_word(&format!("{word}{half}"))
+                .ok_or_else(|| TimeError::with_advice(advice(word)))?;
         }
         let has_date = parsed.month.is_some();
         let has_day = has_date || parsed.weekday.is_some() || parsed.days_ahead.is_some();
@@ -70,53 +74,54 @@ impl NaturalTime {
         is_whole.then_some(parsed).ok_or(TimeError::Unrecognized)
     }
 
-    fn take(&mut self, word: &str) -> Option<()> {
+    fn consume_word(&mut self, word: &str) -> Option<()> {
         match word {
             "at" | "on" => return Some(()),
-            "yesterday" => return once(&mut self.days_ahead, -1),
-            "today" => return once(&mut self.days_ahead, 0),
-            "tomorrow" => return once(&mut self.days_ahead, 1),
-            "next" => return once(&mut self.direction, 1),
-            "last" => return once(&mut self.direction, -1),
+            "yesterday" => return set_once(&mut self.days_ahead, -1),
+            "today" => return set_once(&mut self.days_ahead, 0),
+            "tomorrow" => return set_once(&mut self.days_ahead, 1),
+            "next" => return set_once(&mut self.direction, 1),
+            "last" => return set_once(&mut self.direction, -1),
             _ => {}
         }
-        if let Some(place) = named(word, &WEEKDAYS) {
-            once(&mut self.weekday, Weekday::from_sunday_zero_offset(place).ok()?)
-        } else if let Some(place) = named(word, &MONTHS) {
-            once(&mut self.month, place + 1)
-        } else if let Some(time) = time_of_day(word) {
-            once(&mut self.time, time)
-        } else if let Some(zone) = zone(word) {
-            once(&mut self.zone, zone)
-        } else if let Some((year, month, day)) = date(word) {
-            once(&mut self.year, year)?;
-            once(&mut self.month, month)?;
-            once(&mut self.day, day)
-        } else if let Some(year) = year(word) {
-            once(&mut self.year, year)
-        } else if let Some(day) =
-            ["", "st", "nd", "rd", "th"].iter().find_map(|end| small(word.strip_suffix(end)?))
+        if let Some(place) = find_by_prefix(word, &WEEKDAYS) {
+            set_once(&mut self.weekday, Weekday::from_sunday_zero_offset(place).ok()?)
+        } else if let Some(place) = find_by_prefix(word, &MONTHS) {
+            set_once(&mut self.month, place + 1)
+        } else if let Some(time) = parse_time_of_day(word) {
+            set_once(&mut self.time, time)
+        } else if let Some(zone) = parse_zone(word) {
+            set_once(&mut self.zone, zone)
+        } else if let Some((year, month, day)) = parse_date(word) {
+            set_once(&mut self.year, year)?;
+            set_once(&mut self.month, month)?;
+            set_once(&mut self.day, day)
+        } else if let Some(year) = parse_year(word) {
+            set_once(&mut self.year, year)
+        } else if let Some(day) = ["", "st", "nd", "rd", "th"]
+            .iter()
+            .find_map(|end| parse_small_number(word.strip_suffix(end)?))
         {
-            once(&mut self.day, day)
+            set_once(&mut self.day, day)
         } else if let Some((day, rest)) =
-            word.split_once('t').filter(|(day, _)| date(day).is_some())
+            word.split_once('t').filter(|(day, _)| parse_date(day).is_some())
         {
-            self.take(day)?;
-            self.take(rest)
+            self.consume_word(day)?;
+            self.consume_word(rest)
         } else {
             let (time, offset) = word.split_at(word.find(['+', '-', 'z'])?);
-            once(&mut self.time, time_of_day(time)?)?;
-            once(&mut self.zone, zone(offset)?)
+            set_once(&mut self.time, parse_time_of_day(time)?)?;
+            set_once(&mut self.zone, parse_zone(offset)?)
         }
     }
 }
 
-fn once<T>(part: &mut Option<T>, value: T) -> Option<()> {
+fn set_once<T>(part: &mut Option<T>, value: T) -> Option<()> {
     part.replace(value).is_none().then_some(())
 }
 
 /// Finds a name by a prefix of at least three letters.
-fn named(word: &str, names: &[&str]) -> Option<i8> {
+fn find_by_prefix(word: &str, names: &[&str]) -> Option<i8> {
     (0..)
         .zip(names)
         .find(|(_, name)| word.len() >= 3 && name.starts_with(word))
@@ -128,26 +133,28 @@ fn is_digits(word: &str) -> bool {
 }
 
 /// Parses a one-digit or two-digit number.
-fn small(word: &str) -> Option<i8> {
+fn parse_small_number(word: &str) -> Option<i8> {
     word.parse().ok().filter(|_| word.len() <= 2 && is_digits(word))
 }
 
-fn year(word: &str) -> Option<i16> {
+fn parse_year(word: &str) -> Option<i16> {
     word.parse().ok().filter(|_| word.len() == 4 && is_digits(word))
 }
 
 /// Parses an unambiguous date: year first, or `day.month.year`.
-fn date(word: &str) -> Option<(i16, i8, i8)> {
+fn parse_date(word: &str) -> Option<(i16, i8, i8)> {
     match *word.split(['-', '/', '.']).collect::<Vec<_>>() {
-        [first, month, day] if first.len() == 4 => Some((year(first)?, small(month)?, small(day)?)),
+        [first, month, day] if first.len() == 4 => {
+            Some((parse_year(first)?, parse_small_number(month)?, parse_small_number(day)?))
+        }
         [day, month, last] if !word.contains(['-', '/']) => {
-            Some((year(last)?, small(month)?, small(day)?))
+            Some((parse_year(last)?, parse_small_number(month)?, parse_small_number(day)?))
         }
         _ => None,
     }
 }
 
-fn time_of_day(word: &str) -> Option<Time> {
+fn parse_time_of_day(word: &str) -> Option<Time> {
     let (clock, half) = match (word, word.strip_suffix("am"), word.strip_suffix("pm")) {
         ("noon", ..) => ("12:00", None),
         ("midnight", ..) => ("0:00", None),
@@ -155,14 +162,15 @@ fn time_of_day(word: &str) -> Option<Time> {
         (_, _, Some(clock)) => (clock, Some(12)),
         _ => (word, None),
     };
-    let (hour, minute, second) = match *clock.split(':').map(small).collect::<Option<Vec<_>>>()? {
-        [hour] if half.is_some() => (hour, 0, 0),
-        [hour, minute] => (hour, minute, 0),
-        // A leap second counts as the preceding second.
-        [hour, minute, 60] => (hour, minute, 59),
-        [hour, minute, second] => (hour, minute, second),
-        _ => return None,
-    };
+    let (hour, minute, second) =
+        match *clock.split(':').map(parse_small_number).collect::<Option<Vec<_>>>()? {
+            [hour] if half.is_some() => (hour, 0, 0),
+            [hour, minute] => (hour, minute, 0),
+            // A leap second counts as the preceding second.
+            [hour, minute, 60] => (hour, minute, 59),
+            [hour, minute, second] => (hour, minute, second),
+            _ => return None,
+        };
     let hour = match half {
         Some(half) => (1..=12).contains(&hour).then_some(hour % 12 + half)?,
         None => hour,
@@ -172,7 +180,7 @@ fn time_of_day(word: &str) -> Option<Time> {
 
 /// Parses `utc`, `+01:00`, `-0500`, `utc+2` or `europe/berlin`. Abbreviations are rejected because
 /// they are ambiguous: three countries use IST.
-fn zone(word: &str) -> Option<TimeZone> {
+fn parse_zone(word: &str) -> Option<TimeZone> {
     if ["z", "utc", "gmt"].contains(&word) {
         return Some(TimeZone::UTC);
     }
@@ -183,8 +191,8 @@ fn zone(word: &str) -> Option<TimeZone> {
     let digits = offset.strip_prefix(['+', '-'])?;
     let packed = digits.split_at_checked(2).filter(|_| digits.len() == 4);
     let (hours, minutes) = digits.split_once(':').or(packed).unwrap_or((digits, "0"));
-    let hours = small(hours).filter(|hours| *hours <= OFFSET_HOURS_MAX)?;
-    let minutes = small(minutes).filter(|minutes| *minutes < 60)?;
+    let hours = parse_small_number(hours).filter(|hours| *hours <= OFFSET_HOURS_MAX)?;
+    let minutes = parse_small_number(minutes).filter(|minutes| *minutes < 60)?;
     let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
     Offset::from_seconds(if offset.starts_with('-') { -seconds } else { seconds })
         .ok()
@@ -194,7 +202,8 @@ fn zone(word: &str) -> Option<TimeZone> {
 /// Suggests a correction for an unrecognized word.
 fn advice(word: &str) -> Option<String> {
     if let [one, other, last] = *word.split(['/', '-']).collect::<Vec<_>>() {
-        let (one, other, year) = (small(one)?, small(other)?, year(last)?);
+        let (one, other, year) =
+            (parse_small_number(one)?, parse_small_number(other)?, parse_year(last)?);
         let readings = [(one, other), (other, one)].into_iter().filter(|(month, _)| *month <= 12);
         let mut dates: Vec<_> =
             readings.map(|(month, day)| format!("{year}-{month:02}-{day:02}")).collect();
@@ -213,7 +222,7 @@ fn advice(word: &str) -> Option<String> {
         "jst" => "Asia/Tokyo",
         _ => {
             let clock = word.replace(['.', 'h'], ":");
-            return time_of_day(&clock)
+            return parse_time_of_day(&clock)
                 .filter(|_| clock != word)
                 .map(|_| format!("write the time of day as {clock}"));
         }

@@ -45,7 +45,7 @@ pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
             return Err(format_parse_error(
                 text,
                 line,
-                &slip.filter(|_| key_at_fault(text).as_deref() == Some("payload")).unwrap_or(error),
+                &slip.filter(|_| invalid_key(text).as_deref() == Some("payload")).unwrap_or(error),
             ));
         };
         let asked = serde_json::from_str(&rest)
@@ -114,7 +114,7 @@ pub fn job(
     }
     asked.resolve_milliseconds()?;
     let options =
-        asked.or(defaults).options().map_err(|why| input_limits::abridged(&why).into_owned())?;
+        asked.or(defaults).options().map_err(|why| input_limits::abridge(&why).into_owned())?;
     if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
         return Err(fault);
     }
@@ -158,14 +158,14 @@ fn format_parse_error(text: &[u8], first_line: u64, error: &serde_json::Error) -
     };
     let advice = ADVICE.iter().find(|(start, _)| why.starts_with(start));
     let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
-    let name = key_at_fault(text).filter(|name| !why.contains(&format!("`{name}`")));
+    let name = invalid_key(text).filter(|name| !why.contains(&format!("`{name}`")));
     let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
     let message = format!("{name}{why} ({line}column {}){advice}", error.column());
-    input_limits::abridged(&message).into_owned()
+    input_limits::abridge(&message).into_owned()
 }
 
 /// Finds the key with the invalid value. Tracking paths is slow, so this runs only after an error.
-fn key_at_fault(text: &[u8]) -> Option<String> {
+fn invalid_key(text: &[u8]) -> Option<String> {
     let mut line = serde_json::Deserializer::from_slice(text);
     let error = serde_path_to_error::deserialize::<_, JobOptions>(&mut line).err()?;
     match error.path().iter().next() {

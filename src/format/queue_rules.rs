@@ -38,7 +38,7 @@ pub fn rate(text: &str) -> Result<QueueChange, String> {
 }
 
 /// Turns a queue's limit or rate into the same rule for each of its groups.
-pub(crate) fn per_group(change: QueueChange, ordered: bool) -> Result<GroupRuleChange, String> {
+pub(crate) fn to_group_rule(change: QueueChange, ordered: bool) -> Result<GroupRuleChange, String> {
     match (change, ordered) {
         (QueueChange::Limit(Some(limit)), true) => Ok(GroupRuleChange::OrderedLimit(limit)),
         (QueueChange::Limit(limit), false) => Ok(GroupRuleChange::Limit(limit)),

@@ -17,13 +17,13 @@ const SLOTS_SHOWN: usize = 3;
 /// Returns a valid spec unchanged, and converts `5pm`, `monday 8:30` or `every 5 min` to a spec.
 pub fn spec(text: &str) -> Result<String, String> {
     let Err(error) = Spec::parse(text) else { return Ok(text.to_owned()) };
-    if let Some(spec) = from_words(text) {
+    if let Some(spec) = from_english(text) {
         return Spec::parse(&spec).map(|_| spec).map_err(|error| error.to_string());
     }
     Err(advice(text).unwrap_or_else(|| error.to_string()))
 }
 
-fn from_words(text: &str) -> Option<String> {
+fn from_english(text: &str) -> Option<String> {
     let lower = (text.len() <= SPEC_BYTES_MAX).then(|| text.trim().to_ascii_lowercase())?;
     if let Some(length) = lower.strip_prefix("every ")
         && let Ok(ms) = duration::parse_ms(length)
@@ -98,7 +98,7 @@ pub fn slots(spec: &str, tz: &str, next: Option<Millis>) -> Vec<Millis> {
 /// 08:00 UTC, 09:00 here`.
 #[must_use]
 pub fn on_both_clocks(slot: Millis, tz: &str, here: Option<&TimeZone>) -> String {
-    let Some((at, zone)) = times::timestamp(slot).zip(Zones::built_in().zone(tz)) else {
+    let Some((at, zone)) = times::to_timestamp(slot).zip(Zones::built_in().zone(tz)) else {
         return times::written(slot);
     };
     let there = zone.to_datetime(at);

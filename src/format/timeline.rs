@@ -63,7 +63,7 @@ impl From<Event> for EventShape {
         let Event::Attempt { error: Some(error), exit_code, .. } = &event else {
             return Self { event, cause: None };
         };
-        let cause = Some(Cause::of(error, *exit_code).as_str());
+        let cause = Some(Cause::classify(error, *exit_code).as_str());
         Self { event, cause }
     }
 }

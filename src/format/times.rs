@@ -47,7 +47,7 @@ pub fn parse(
     now: Millis,
     zone: impl FnOnce() -> Result<TimeZone, String>,
 ) -> Result<Millis, String> {
-    read(text, now, Direction::Ahead, zone)
+    read(text, now, Direction::Forward, zone)
 }
 
 /// Calls `past` with this host's clock and time zone.
@@ -65,14 +65,14 @@ pub fn past(
     if let Ok(ago) = values::duration(text) {
         return Ok(Millis(now.0.saturating_sub(values::whole_ms(ago))));
     }
-    read(text, now, Direction::Back, zone)
+    read(text, now, Direction::Backward, zone)
 }
 
 /// The direction in which to search for an incomplete date.
 #[derive(Clone, Copy, PartialEq)]
 enum Direction {
-    Ahead,
-    Back,
+    Forward,
+    Backward,
 }
 
 fn read(
@@ -84,8 +84,10 @@ fn read(
     let text = text.trim();
     let wrong = |error: TimeError| {
         let (day, open) = match way {
-            Direction::Ahead => ("tomorrow", "next occurrence"),
-            Direction::Back => ("yesterday", "most recent occurrence, or 10m for ten minutes ago"),
+            Direction::Forward => ("tomorrow", "next occurrence"),
+            Direction::Backward => {
+                ("yesterday", "most recent occurrence, or 10m for ten minutes ago")
+            }
         };
         let forms = format!(
             "write 2026-11-27T10:00:00Z, or a local time such as '2026-11-27 10:00' or \
@@ -104,31 +106,30 @@ fn read(
     if text.len() > BYTES_MAX || text.contains('[') {
         return Err(wrong(TimeError::Unrecognized));
     }
-    if let Some(at) = from_now(text, now) {
+    if let Some(at) = parse_relative(text, now) {
         return at;
     }
     let since_1970 = || Timestamp::from_second(text.strip_prefix('@')?.parse().ok()?).ok();
     if let Some(at) = text.parse().ok().or_else(since_1970) {
-        return millis(at).ok_or_else(|| wrong(TimeError::Unrecognized));
+        return ceil_millis(at).ok_or_else(|| wrong(TimeError::Unrecognized));
     }
     let at = match (NaturalTime::parse(text), text.parse::<DateTime>()) {
-        (Ok(parsed), _) => {
-            find(&parsed, now, way, &parsed.zone.clone().map_or_else(zone, Ok)?).map_err(wrong)?
-        }
+        (Ok(parsed), _) => resolve(&parsed, now, way, &parsed.zone.clone().map_or_else(zone, Ok)?)
+            .map_err(wrong)?,
         // A local time with fractional seconds, as programs print it.
         (Err(_), Ok(local)) if text.contains('.') => {
             zone()?.to_timestamp(local).map_err(|_too_far| wrong(TimeError::Unrecognized))?
         }
         (Err(TimeError::Unrecognized), _) => {
-            return Err(wrong(TimeError::with(suggest_for_number(text))));
+            return Err(wrong(TimeError::with_advice(suggest_for_number(text))));
         }
         (Err(advice), _) => return Err(wrong(advice)),
     };
-    millis(at).ok_or_else(|| wrong(TimeError::Unrecognized))
+    ceil_millis(at).ok_or_else(|| wrong(TimeError::Unrecognized))
 }
 
 /// Parses `now`, `in 10m`, `+10m`, `now + 10m` and `10m ago`. Returns `None` for other forms.
-fn from_now(text: &str, now: Millis) -> Option<Result<Millis, String>> {
+fn parse_relative(text: &str, now: Millis) -> Option<Result<Millis, String>> {
     let lower = text.to_ascii_lowercase();
     if lower == "now" {
         return Some(Ok(now));
@@ -154,13 +155,13 @@ fn suggest_for_number(text: &str) -> Option<String> {
         .map(|_| format!("for a delay, write 'in {text}'. For a time of day, write HH:MM"))
 }
 
-fn find(
+fn resolve(
     parsed: &NaturalTime,
     now: Millis,
     way: Direction,
     zone: &TimeZone,
 ) -> Result<Timestamp, TimeError> {
-    let now = timestamp(now).ok_or(TimeError::Unrecognized)?;
+    let now = to_timestamp(now).ok_or(TimeError::Unrecognized)?;
     let today = zone.to_datetime(now).date();
     let on = |date: Date| zone.to_timestamp(date.to_datetime(parsed.time.unwrap_or_default())).ok();
     let in_days = |days: i32| today.checked_add(days.days()).ok();
@@ -168,7 +169,7 @@ fn find(
         (Some(year), Some((month, day)), _) => Date::new(year, month, day).ok(),
         (.., Some(days)) => in_days(days),
         (_, of_year, None) => {
-            let step = parsed.direction.unwrap_or(if way == Direction::Ahead { 1 } else { -1 });
+            let step = parsed.direction.unwrap_or(if way == Direction::Forward { 1 } else { -1 });
             let fits = |date: &Date| match of_year {
                 Some(of_year) => of_year == (date.month(), date.day()),
                 None => parsed.weekday.is_none_or(|weekday| weekday == date.weekday()),
@@ -192,12 +193,12 @@ fn find(
     on(date).ok_or(TimeError::Unrecognized)
 }
 
-pub(super) fn timestamp(at: Millis) -> Option<Timestamp> {
+pub(super) fn to_timestamp(at: Millis) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()
 }
 
 /// Rounds up to milliseconds, so that no job starts early. Returns `None` before 1970.
-fn millis(at: Timestamp) -> Option<Millis> {
+fn ceil_millis(at: Timestamp) -> Option<Millis> {
     let up = at.checked_add(SignedDuration::from_nanos(999_999)).ok()?;
     u64::try_from(up.as_millisecond()).ok().map(Millis)
 }
@@ -233,12 +234,12 @@ mod tests {
     const NOW: Millis = Millis(1_795_771_800_000);
 
     /// Central European time as a POSIX rule, which needs no zone database.
-    fn berlin() -> Result<TimeZone, String> {
+    fn berlin_zone() -> Result<TimeZone, String> {
         Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap())
     }
 
     fn read(text: &str) -> String {
-        written(parse(text, NOW, berlin).unwrap())
+        written(parse(text, NOW, berlin_zone).unwrap())
     }
 
     #[test]
@@ -295,7 +296,7 @@ mod tests {
             "99999999999999999999999999999999999999999",
             "\u{661}\u{660}:\u{660}\u{660}",
         ] {
-            let Err(error) = parse(text, NOW, berlin) else { panic!("{text:?} was taken") };
+            let Err(error) = parse(text, NOW, berlin_zone) else { panic!("{text:?} was taken") };
             for form in ["2026-11-27T10:00:00Z", "'2026-11-27 10:00'", "10:00 for the next"] {
                 assert!(error.contains(form), "{text:?}: {error}");
             }
@@ -306,7 +307,7 @@ mod tests {
 
     #[test]
     fn past_times_are_relative_or_most_recent() {
-        let read = |text: &str| written(past(text, NOW, berlin).unwrap());
+        let read = |text: &str| written(past(text, NOW, berlin_zone).unwrap());
         assert_eq!(read("10m"), "2026-11-27T09:20:00Z");
         assert_eq!(read("1h30m"), "2026-11-27T08:00:00Z");
         assert_eq!(read("100d"), "2026-08-19T09:30:00Z");
@@ -315,7 +316,7 @@ mod tests {
         assert_eq!(read("2026-11-27 10:00"), "2026-11-27T09:00:00Z");
         assert_eq!(read("2026-11-27T10:00:00Z"), "2026-11-27T10:00:00Z");
         for text in ["", "lately", "10", "-5m", "10:60"] {
-            let Err(error) = past(text, NOW, berlin) else { panic!("{text:?} was taken") };
+            let Err(error) = past(text, NOW, berlin_zone) else { panic!("{text:?} was taken") };
             for form in
                 ["2026-11-27T10:00:00Z", "10:00 for the most recent", "10m for ten minutes ago"]
             {

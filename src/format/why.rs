@@ -40,7 +40,7 @@ struct ReasonShape {
 }
 
 /// Formats a reason as a sentence, and appends the reason's time, if any.
-pub(crate) fn line(why: &DetailedExplanation, reason: &JobReason) -> String {
+pub(crate) fn reason_line(why: &DetailedExplanation, reason: &JobReason) -> String {
     let sentence = why.sentence(reason);
     match reason.time().map(moment).filter(|at| !at.is_empty()) {
         Some(at) => format!("{sentence} ({at})"),
@@ -53,7 +53,7 @@ pub(crate) fn detailed_lines(why: &DetailedExplanation) -> Vec<String> {
     let now = why.now_ms;
     let mut all = Vec::new();
     for reason in &why.reasons {
-        all.push(line(why, reason));
+        all.push(reason_line(why, reason));
         if let JobReason::OutOfContact { since_ms: since, until_ms: Some(until), .. } = *reason {
             let expiry = match until > now {
                 true => format!("expires in {}", roughly(until.since(now))),
@@ -77,7 +77,9 @@ impl WhyShape {
                 details.jobs.take().map(|ids| ids.iter().map(ToString::to_string).collect());
             let reason =
                 ReasonShape { job_id: details.job.map(|id| id.to_string()), job_ids, details };
-            exact(serde_json::to_value(reason).expect("a reason is a map of strings and numbers"))
+            stringify_large_numbers(
+                serde_json::to_value(reason).expect("a reason is a map of strings and numbers"),
+            )
         };
         Self {
             id: why.id.to_string(),
@@ -91,15 +93,17 @@ impl WhyShape {
 }
 
 /// Converts large numbers to strings, as [`Number`] does.
-fn exact(value: Value) -> Value {
+fn stringify_large_numbers(value: Value) -> Value {
     match value {
         Value::Number(number) if number.as_u64().is_some_and(|it| it > EXACT_MAX) => {
             Value::String(number.to_string())
         }
-        Value::Array(items) => Value::Array(items.into_iter().map(exact).collect()),
-        Value::Object(pairs) => {
-            Value::Object(pairs.into_iter().map(|(key, value)| (key, exact(value))).collect())
+        Value::Array(items) => {
+            Value::Array(items.into_iter().map(stringify_large_numbers).collect())
         }
+        Value::Object(pairs) => Value::Object(
+            pairs.into_iter().map(|(key, value)| (key, stringify_large_numbers(value))).collect(),
+        ),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
     }
 }

@@ -15,7 +15,7 @@ pub enum ClockChange {
 }
 
 impl ClockChange {
-    pub(crate) fn in_words(self) -> String {
+    pub(crate) fn describe(self) -> String {
         match self {
             Self::Offset(ms) => format!("wall time is log time {ms:+} ms"),
             Self::KeepJobs(ms) => format!("no job is purged for its age for {}", format_ms(ms)),

@@ -267,7 +267,7 @@ impl Command {
             | Self::ExpireAttempts(_)
             | Self::MarkDraining(_)
             | Self::ChangeLimits(_) => Level::ORDERING,
-            Self::ReportAttempts(reports) => AttemptReport::level_of(reports),
+            Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
             Self::ChangeGroupRules(..) | Self::RunNow(_) | Self::NoteAttempt(_) => Level::GROUPS,
             Self::StageJobs(_)
             | Self::RunStaged(_)
@@ -367,7 +367,7 @@ impl Command {
             }
             Self::ExpireLeases(attempts) => describe_list(attempts, |(job, _)| job),
             Self::ForgetWorker(worker) => worker.to_string(),
-            Self::ChangeClock(change) => change.in_words(),
+            Self::ChangeClock(change) => change.describe(),
             Self::MoveCrons(moves) => describe_list(moves, |it| &it.name),
             Self::UpdateJobStatus(update) => update.job.to_string(),
             Self::BatchUpdateJobStatus(updates) => describe_list(updates, |update| update.job),

@@ -174,7 +174,8 @@ setup! {
         payloads: false, cluster: false, level: COMMANDS;
     /// Variables that extend or override the worker's environment.
     env: BTreeMap<String, String> = BTreeMap::new(),
-        read_by: "variables", alias: "env_list", payloads: false, cluster: false, level: COMMANDS;
+        read_by: "deserialize_variables", alias: "env_list", payloads: false, cluster: false,
+        level: COMMANDS;
     /// Milliseconds between `SIGTERM` and `SIGKILL`, or `None` for the worker's default.
     kill_after_ms: Option<u64> = None,
         payloads: true, cluster: false, level: COMMANDS;
@@ -270,7 +271,8 @@ impl Setup {
                  byte"
             ));
         }
-        let path_fault = |(name, path)| Some(format!("{name}: {}", output_path::fault(path)?));
+        let path_fault =
+            |(name, path)| Some(format!("{name}: {}", output_path::validation_error(path)?));
         if let Some(fault) = self.output_paths().find_map(path_fault) {
             return Some(fault);
         }
@@ -303,7 +305,7 @@ impl Setup {
         if let Some(slots) = self.slots.filter(|slots| !(1..=SLOTS_MAX).contains(slots)) {
             return Some(format!("a job cannot take {slots} slots: expected 1 to {SLOTS_MAX}"));
         }
-        if let Some(fault) = self.need.fault() {
+        if let Some(fault) = self.need.validation_error() {
             return Some(format!("need: {fault}"));
         }
         if self.job != JobDetails::NONE {
@@ -321,7 +323,7 @@ impl Setup {
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
         let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
-        SETUP_BYTES + chdir + env + codes + stdin + paths + self.need.memory()
+        SETUP_BYTES + chdir + env + codes + stdin + paths + self.need.memory_bytes()
     }
 
     /// Returns the name and the path of each stream that goes to a file.
@@ -374,7 +376,7 @@ pub fn variable_fault(name: &str, value: &str) -> Option<String> {
 }
 
 /// Deserializes a setup, rejecting unknown keys.
-pub(crate) fn known_setup<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_strict_setup<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Arc<Setup>>, D::Error> {
     #[derive(Deserialize)]
@@ -385,7 +387,7 @@ pub(crate) fn known_setup<'de, D: Deserializer<'de>>(
 
 /// Deserializes at most [`ENV_COUNT_MAX`] variables, because a variable takes far more space in
 /// memory than on the wire.
-fn variables<'de, D: Deserializer<'de>>(
+fn deserialize_variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     struct Variables;

@@ -88,7 +88,7 @@ pub enum SpecError {
 }
 
 /// Describes one field: its name, its range, and the names of its values.
-struct Form {
+struct FieldSpec {
     name: &'static str,
     min: u64,
     max: u64,
@@ -114,12 +114,12 @@ pub const MONTHS: [&str; 12] = [
 pub const WEEKDAYS: [&str; 7] =
     ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
-const SECOND: Form = Form { name: "second", min: 0, max: 59, words: &[] };
-const MINUTE: Form = Form { name: "minute", min: 0, max: 59, words: &[] };
-const HOUR: Form = Form { name: "hour", min: 0, max: 23, words: &[] };
-const DAY: Form = Form { name: "day of the month", min: 1, max: 31, words: &[] };
-const MONTH: Form = Form { name: "month", min: 1, max: 12, words: &MONTHS };
-const WEEKDAY: Form = Form { name: "day of the week", min: 0, max: 7, words: &WEEKDAYS };
+const SECOND: FieldSpec = FieldSpec { name: "second", min: 0, max: 59, words: &[] };
+const MINUTE: FieldSpec = FieldSpec { name: "minute", min: 0, max: 59, words: &[] };
+const HOUR: FieldSpec = FieldSpec { name: "hour", min: 0, max: 23, words: &[] };
+const DAY: FieldSpec = FieldSpec { name: "day of the month", min: 1, max: 31, words: &[] };
+const MONTH: FieldSpec = FieldSpec { name: "month", min: 1, max: 12, words: &MONTHS };
+const WEEKDAY: FieldSpec = FieldSpec { name: "day of the week", min: 0, max: 7, words: &WEEKDAYS };
 
 /// Month lengths in a leap year.
 const MONTH_DAYS: [u64; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
@@ -127,14 +127,18 @@ const MONTH_DAYS: [u64; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 impl Spec {
     /// Parses a schedule, ignoring case.
     pub fn parse(text: &str) -> Result<Self, SpecError> {
-        Reader::default().spec(text)
+        Reader::default().parse_spec(text)
     }
 
     /// Returns the feature level that this schedule's syntax requires.
     #[must_use]
     pub fn level(text: &str) -> Level {
         let mut reader = Reader::default();
-        if reader.spec(text).is_ok() && reader.is_newer { Level::CORRECTIONS } else { Level::FIRST }
+        if reader.parse_spec(text).is_ok() && reader.uses_newer_syntax {
+            Level::CORRECTIONS
+        } else {
+            Level::FIRST
+        }
     }
 }
 
@@ -165,49 +169,49 @@ impl Fields {
 #[derive(Default)]
 struct Reader {
     /// The schedule uses syntax that the first release rejects.
-    is_newer: bool,
+    uses_newer_syntax: bool,
     last_day: bool,
     nth_weekdays: u64,
 }
 
 impl Reader {
-    fn spec(&mut self, text: &str) -> Result<Spec, SpecError> {
+    fn parse_spec(&mut self, text: &str) -> Result<Spec, SpecError> {
         let text = text.to_ascii_lowercase();
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        self.is_newer |= matches!(*words, ["@midnight" | "@annually"]);
+        self.uses_newer_syntax |= matches!(*words, ["@midnight" | "@annually"]);
         let advice = |text: String| Err(SpecError::Advice(text));
         match *words {
-            ["@hourly"] => self.spec("0 * * * *"),
-            ["@daily" | "@midnight"] => self.spec("0 0 * * *"),
-            ["@weekly"] => self.spec("0 0 * * 0"),
-            ["@monthly"] => self.spec("0 0 1 * *"),
-            ["@yearly" | "@annually"] => self.spec("0 0 1 1 *"),
+            ["@hourly"] => self.parse_spec("0 * * * *"),
+            ["@daily" | "@midnight"] => self.parse_spec("0 0 * * *"),
+            ["@weekly"] => self.parse_spec("0 0 * * 0"),
+            ["@monthly"] => self.parse_spec("0 0 1 * *"),
+            ["@yearly" | "@annually"] => self.parse_spec("0 0 1 1 *"),
             ["@reboot", ..] => advice(
                 "`@reboot` applies to one host, not a cluster: use that host's cron or systemd"
                     .into(),
             ),
             ["@every"] => Err(SpecError::Every(String::new())),
-            ["@every", ref rest @ ..] => self.every(&rest.join(" ")),
+            ["@every", ref rest @ ..] => self.parse_every(&rest.join(" ")),
             [first, ..] if first.starts_with('@') => Err(SpecError::Word(words.join(" "))),
             // In AWS and Quartz schedules, the last field is the year.
             [_, _, "?", _, _, "*"] | [_, _, _, _, "?", "*"] | [_, _, _, _, _, _, "*"] => {
                 let fields = text.trim().trim_end_matches('*').trim_end();
-                self.spec(fields)?;
+                self.parse_spec(fields)?;
                 advice(format!("a schedule has no year field: write '{fields}'"))
             }
             [minute, hour, day, month, weekday] => {
-                self.fields(["0", minute, hour, day, month, weekday], 0)
+                self.parse_fields(["0", minute, hour, day, month, weekday], 0)
             }
             [second, minute, hour, day, month, weekday] => {
-                self.fields([second, minute, hour, day, month, weekday], 1)
+                self.parse_fields([second, minute, hour, day, month, weekday], 1)
             }
             _ => Err(SpecError::Count(text.clone(), words.len())),
         }
     }
 
-    fn every(&mut self, length: &str) -> Result<Spec, SpecError> {
+    fn parse_every(&mut self, length: &str) -> Result<Spec, SpecError> {
         let mut units = length.split(|c: char| c.is_ascii_digit());
-        self.is_newer |= !units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
+        self.uses_newer_syntax |= !units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
         match duration::parse_ms(length)
             .map_err(|why| SpecError::Advice(format!("@every: {why}")))?
         {
@@ -218,7 +222,7 @@ impl Reader {
 
     /// Parses the six fields. Error messages number the fields from `first`, starting with the
     /// seconds field.
-    fn fields(&mut self, texts: [&str; 6], first: usize) -> Result<Spec, SpecError> {
+    fn parse_fields(&mut self, texts: [&str; 6], first: usize) -> Result<Spec, SpecError> {
         let [second, minute, hour, day, month, weekday] = texts;
         if day == "?"
             && weekday.split([',', '-']).any(|part| part.starts_with(|c: char| c.is_ascii_digit()))
@@ -227,12 +231,12 @@ impl Reader {
                        write the days by name, sun to sat";
             return Err(SpecError::Advice(why.into()));
         }
-        self.is_newer |= day == "?" || weekday == "?";
+        self.uses_newer_syntax |= day == "?" || weekday == "?";
         let [day, weekday] = [day, weekday].map(|text| if text == "?" { "*" } else { text });
-        let mut read = |form: &Form, text: &str, place: usize| {
+        let mut read = |form: &FieldSpec, text: &str, place: usize| {
             let bits = text
                 .split(',')
-                .try_fold(0, |bits, part| self.part(form, part).map(|more| bits | more));
+                .try_fold(0, |bits, part| self.parse_item(form, part).map(|more| bits | more));
             bits.map_err(|why| SpecError::Field {
                 number: (place + first).max(1),
                 name: form.name,
@@ -260,9 +264,9 @@ impl Reader {
     }
 
     /// Parses one list item into a bit set.
-    fn part(&mut self, form: &Form, part: &str) -> Result<u64, String> {
-        if self.day_by_place(form, part)? {
-            self.is_newer = true;
+    fn parse_item(&mut self, form: &FieldSpec, part: &str) -> Result<u64, String> {
+        if self.parse_positional_day(form, part)? {
+            self.uses_newer_syntax = true;
             return Ok(0);
         }
         let (range, step) =
@@ -272,7 +276,7 @@ impl Reader {
             Some(Ok(step)) if (1..=form.max).contains(&step) => step,
             // `*/60` and `*/24` are common, and cron accepts them.
             Some(Ok(step)) if form.words.is_empty() && form.min == 0 && step == form.max + 1 => {
-                self.is_newer = true;
+                self.uses_newer_syntax = true;
                 step
             }
             Some(step) => {
@@ -293,16 +297,16 @@ impl Reader {
         let (first, last) = match range.split_once('-') {
             _ if range == "*" => (form.min, form.max),
             None => {
-                let first = self.value(form, range)?;
+                let first = self.parse_value(form, range)?;
                 (first, if step.is_some() { form.max } else { first })
             }
             Some((first, last)) => {
-                let (first, last) = (self.value(form, first)?, self.value(form, last)?);
+                let (first, last) = (self.parse_value(form, first)?, self.parse_value(form, last)?);
                 // The range `fri-sun` ends on the following Sunday.
                 (first, if is_weekday && last == 0 && first > 0 { 7 } else { last })
             }
         };
-        self.is_newer |= first > last;
+        self.uses_newer_syntax |= first > last;
         let round = if is_weekday { 7 } else { form.max + 1 - form.min };
         let values = (first..=if first > last { last + round } else { last })
             .step_by(usize::try_from(step_by).unwrap_or(usize::MAX));
@@ -312,7 +316,7 @@ impl Reader {
     }
 
     /// Parses a positional day (`L`, `mon#1`, `friL`). Returns whether `part` is such a day.
-    fn day_by_place(&mut self, form: &Form, part: &str) -> Result<bool, String> {
+    fn parse_positional_day(&mut self, form: &FieldSpec, part: &str) -> Result<bool, String> {
         if form.name == DAY.name && part == "l" {
             self.last_day = true;
             return Ok(true);
@@ -339,17 +343,17 @@ impl Reader {
                 }
             },
         };
-        self.nth_weekdays |= 1 << (7 * week + self.value(form, day)? % 7);
+        self.nth_weekdays |= 1 << (7 * week + self.parse_value(form, day)? % 7);
         Ok(true)
     }
 
     /// Parses a number, or a name abbreviated to at least three letters.
-    fn value(&mut self, form: &Form, text: &str) -> Result<u64, String> {
+    fn parse_value(&mut self, form: &FieldSpec, text: &str) -> Result<u64, String> {
         let (min, max) = (form.min, form.max);
         if let Some((value, _)) =
             (min..).zip(form.words).find(|(_, word)| text.len() >= 3 && word.starts_with(text))
         {
-            self.is_newer |= text.len() > 3;
+            self.uses_newer_syntax |= text.len() > 3;
             return Ok(value);
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());

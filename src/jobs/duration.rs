@@ -27,15 +27,16 @@ const UNITS: [(u64, &[&str]); 6] = [
 /// must match the user's intended duration.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
     // In systemd and Grafana, a capital M means a month.
-    if let (number, "M") = split(text.trim(), is_of_number)
-        && let Some(days) = times(number, 30).filter(|_| number.len() <= QUOTED_CHARS_MAX)
+    if let (number, "M") = split_prefix(text.trim(), is_number_char)
+        && let Some(days) =
+            multiply_decimal(number, 30).filter(|_| number.len() <= QUOTED_CHARS_MAX)
     {
         return Err(format!(
             "`{number}M` could mean minutes or months: write {number}m or {days}d"
         ));
     }
     let lower = text.trim().to_ascii_lowercase();
-    sum(&lower).ok_or_else(|| {
+    parse_sum(&lower).ok_or_else(|| {
         let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
         let advice = (lower.len() <= QUOTED_CHARS_MAX).then(|| advice(&lower)).flatten();
         let general = "is not a duration: write a number and its unit (ms, s, m, h, d, w), such \
@@ -44,12 +45,12 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
     })
 }
 
-fn sum(mut rest: &str) -> Option<u64> {
+fn parse_sum(mut rest: &str) -> Option<u64> {
     let mut total = 0u64;
     loop {
-        let (number, after) = split(rest, is_of_number);
-        let (unit, after) = split(after, |c| c.is_ascii_alphabetic());
-        total = total.saturating_add(times(number, unit_ms(unit)?)?);
+        let (number, after) = split_prefix(rest, is_number_char);
+        let (unit, after) = split_prefix(after, |c| c.is_ascii_alphabetic());
+        total = total.saturating_add(multiply_decimal(number, unit_ms(unit)?)?);
         if after.is_empty() {
             return Some(total);
         }
@@ -57,12 +58,12 @@ fn sum(mut rest: &str) -> Option<u64> {
     }
 }
 
-fn is_of_number(c: char) -> bool {
+fn is_number_char(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
 /// Splits off the matching prefix, and drops the whitespace after it.
-fn split(text: &str, fits: fn(char) -> bool) -> (&str, &str) {
+fn split_prefix(text: &str, fits: fn(char) -> bool) -> (&str, &str) {
     let (head, rest) = text.split_at(text.find(|c| !fits(c)).unwrap_or(text.len()));
     (head, rest.trim_start())
 }
@@ -72,7 +73,7 @@ fn unit_ms(name: &str) -> Option<u64> {
 }
 
 /// Multiplies a decimal number exactly. With floats, 1.1h would be a millisecond too long.
-fn times(number: &str, unit: u64) -> Option<u64> {
+fn multiply_decimal(number: &str, unit: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let places = u32::try_from(fraction.len()).ok().filter(|it| *it <= FRACTION_DIGITS_MAX)?;
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
@@ -82,13 +83,15 @@ fn times(number: &str, unit: u64) -> Option<u64> {
 
 /// Guesses the intended duration, and returns a valid spelling for it.
 fn advice(text: &str) -> Option<String> {
-    let good = |text: String| sum(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""));
-    let (number, unit) = split(text, is_of_number);
-    let in_days =
-        |days| Some(format!("has no fixed length: write it in days, {}d", times(number, days)?));
+    let good =
+        |text: String| parse_sum(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""));
+    let (number, unit) = split_prefix(text, is_number_char);
+    let in_days = |days| {
+        Some(format!("has no fixed length: write it in days, {}d", multiply_decimal(number, days)?))
+    };
     match unit {
         "" => {
-            times(number, 1)?;
+            multiply_decimal(number, 1)?;
             return Some(format!(
                 "has no unit: write {text}s or {text}ms; {text}m for minutes, {text}h for hours"
             ));
@@ -109,12 +112,12 @@ fn advice(text: &str) -> Option<String> {
         _ if text.contains(',') => {
             let decimal = good(text.replace(',', "."))?;
             // 1,500 is one and a half in some countries, and fifteen hundred in others.
-            let is_thousands = split(text.split_once(',')?.1, is_of_number).0.len() == 3;
+            let is_thousands = split_prefix(text.split_once(',')?.1, is_number_char).0.len() == 3;
             let whole = good(text.replace(',', "")).filter(|_| is_thousands);
             Some(whole.map_or(decimal.clone(), |whole| format!("{whole} or {decimal}")))
         }
-        _ if text.ends_with(is_of_number) => {
-            let last = text.trim_end_matches(is_of_number).trim_end();
+        _ if text.ends_with(is_number_char) => {
+            let last = text.trim_end_matches(is_number_char).trim_end();
             let last = unit_ms(last.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?)?;
             let (_, smaller) = UNITS.iter().find(|(ms, _)| *ms < last)?;
             good(format!("{text}{}", smaller.first()?))

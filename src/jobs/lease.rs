@@ -27,7 +27,7 @@ pub(crate) const AUTO_AT_MOST_ONCE_MS: u64 = 300_000;
 const STOP_MARGIN_MS: u64 = 500;
 
 /// A long lease ends a hundredth earlier on the worker, in case the worker's clock is slow.
-const DRIFT_PART: u64 = 100;
+const DRIFT_DIVISOR: u64 = 100;
 
 /// Maximum attempts in a registration's `kept`, in a list of leases, and that one entry forgets.
 /// A worker has at most as many slots.
@@ -122,7 +122,8 @@ impl<'de> Deserialize<'de> for Lease {
 /// counted from the sending of the last acknowledged heartbeat (`wire-spec.md` §12).
 pub(crate) fn stop_times(lease_ms: u64, kill_after_ms: u64) -> (u64, u64) {
     let earliest_ms = LEASE_MS_MIN - STOP_MARGIN_MS;
-    let kill_ms = lease_ms.saturating_sub(STOP_MARGIN_MS + lease_ms / DRIFT_PART).max(earliest_ms);
+    let kill_ms =
+        lease_ms.saturating_sub(STOP_MARGIN_MS + lease_ms / DRIFT_DIVISOR).max(earliest_ms);
     (kill_ms.saturating_sub(kill_after_ms.min(lease_ms / 2)).max(earliest_ms), kill_ms)
 }
 

@@ -70,7 +70,7 @@ impl Metadata {
     }
 
     /// Returns an error message if the metadata is invalid.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         let (count, bytes) = (self.0.as_ref()?.len(), self.text_bytes());
         if count > META_COUNT_MAX || bytes > META_BYTES_MAX {
             return Some(format!(
@@ -84,12 +84,12 @@ impl Metadata {
             let twin = twin.map(|other| {
                 format!("{other:?} and {name:?} differ only in case or punctuation: rename one")
             });
-            entry_fault(name, value).or(twin).map(|why| format!("meta: {why}"))
+            entry_error(name, value).or(twin).map(|why| format!("meta: {why}"))
         })
     }
 
     /// Returns the approximate size in memory, in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |all| META_BYTES + all.len() * ENTRY_BYTES + self.text_bytes())
     }
 
@@ -109,7 +109,7 @@ pub(crate) fn variable_suffix(name: &str) -> impl Iterator<Item = char> {
 }
 
 /// Returns an error message if an entry is invalid.
-pub(crate) fn entry_fault(name: &str, value: &str) -> Option<String> {
+pub(crate) fn entry_error(name: &str, value: &str) -> Option<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     if !(1..=META_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
         let quoted: String = name.chars().take(META_NAME_BYTES_MAX).collect();
@@ -168,29 +168,34 @@ impl<'de> Deserialize<'de> for Metadata {
 mod tests {
     use super::*;
 
-    fn fault(entries: &[(&str, &str)]) -> String {
-        entries.iter().copied().collect::<Metadata>().fault().unwrap_or_default()
+    fn validation_error(entries: &[(&str, &str)]) -> String {
+        entries.iter().copied().collect::<Metadata>().validation_error().unwrap_or_default()
     }
 
     #[test]
     fn limits_hold_at_their_value_and_reject_above_it() {
         let many = |count: usize| (0..count).map(|n| (n.to_string(), "")).collect::<Metadata>();
-        assert_eq!(many(META_COUNT_MAX).fault(), None);
-        assert!(many(META_COUNT_MAX + 1).fault().unwrap().contains("at most 16"));
+        assert_eq!(many(META_COUNT_MAX).validation_error(), None);
+        assert!(many(META_COUNT_MAX + 1).validation_error().unwrap().contains("at most 16"));
         let encoded = rmp_serde::to_vec(&many(META_COUNT_MAX + 1)).unwrap();
         assert!(rmp_serde::from_slice::<Metadata>(&encoded).is_err());
-        assert_eq!(fault(&[("a", &"x".repeat(META_BYTES_MAX - 1))]), "");
-        assert!(fault(&[("a", &"x".repeat(META_BYTES_MAX))]).contains("2048 bytes"));
-        assert_eq!(fault(&[(&"n".repeat(META_NAME_BYTES_MAX), "")]), "");
-        assert!(fault(&[(&"n".repeat(META_NAME_BYTES_MAX + 1), "")]).contains("invalid name"));
+        assert_eq!(validation_error(&[("a", &"x".repeat(META_BYTES_MAX - 1))]), "");
+        assert!(validation_error(&[("a", &"x".repeat(META_BYTES_MAX))]).contains("2048 bytes"));
+        assert_eq!(validation_error(&[(&"n".repeat(META_NAME_BYTES_MAX), "")]), "");
+        assert!(
+            validation_error(&[(&"n".repeat(META_NAME_BYTES_MAX + 1), "")])
+                .contains("invalid name")
+        );
     }
 
     #[test]
     fn every_entry_has_a_variable_of_its_own() {
-        assert!(fault(&[("a=b", "")]).contains("invalid name"));
-        assert!(fault(&[("", "")]).contains("invalid name"));
-        assert!(fault(&[("a", "\0")]).contains("zero byte"));
-        assert!(fault(&[("user-id", ""), ("b", ""), ("User.ID", "")]).contains("rename one"));
+        assert!(validation_error(&[("a=b", "")]).contains("invalid name"));
+        assert!(validation_error(&[("", "")]).contains("invalid name"));
+        assert!(validation_error(&[("a", "\0")]).contains("zero byte"));
+        assert!(
+            validation_error(&[("user-id", ""), ("b", ""), ("User.ID", "")]).contains("rename one")
+        );
         assert_eq!(variable_suffix("user-id.v2").collect::<String>(), "USER_ID_V2");
     }
 }

@@ -63,7 +63,7 @@ impl NextStep {
     }
 
     /// Adds the key `counts` of a report to the result of [`NextStep::from_keys`].
-    pub(crate) fn counted_if(self, counts: bool) -> Result<Self, String> {
+    pub(crate) fn with_counts_key(self, counts: bool) -> Result<Self, String> {
         match (self, counts) {
             (_, false) => Ok(self),
             (Self::RetryAfter(ms), true) => Ok(Self::CountedRetryAfter(ms)),
@@ -84,7 +84,11 @@ impl NextStep {
 
     /// Adds the keys `interrupted` and `unstarted` of a report to the result of
     /// [`NextStep::from_keys`].
-    pub(crate) fn or_released(self, interrupted: bool, unstarted: bool) -> Result<Self, String> {
+    pub(crate) fn with_release_keys(
+        self,
+        interrupted: bool,
+        unstarted: bool,
+    ) -> Result<Self, String> {
         match (self, interrupted, unstarted) {
             (_, false, false) => Ok(self),
             (Self::Usual, true, false) => Ok(Self::Interrupted),
@@ -102,7 +106,7 @@ impl NextStep {
     }
 
     /// The inverse of [`NextStep::from_keys`].
-    pub(crate) fn keys(self) -> (bool, Option<u64>, bool) {
+    pub(crate) fn to_keys(self) -> (bool, Option<u64>, bool) {
         (self == Self::Final, self.retry_after_ms(), self.holds_group())
     }
 
@@ -144,7 +148,7 @@ impl AttemptReport {
     /// Returns the level that these reports require, as [`Command::ReportAttempts`].
     ///
     /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
-    pub(crate) fn level_of(reports: &[Self]) -> Level {
+    pub(crate) fn required_level(reports: &[Self]) -> Level {
         if reports.iter().any(|report| report.next.is_counted()) {
             return Level::PLACEMENT;
         }
@@ -220,10 +224,10 @@ mod tests {
 
     #[test]
     fn only_a_delay_can_count() {
-        assert_eq!(NextStep::HoldGroup(0).counted_if(true), Ok(NextStep::CountedHoldGroup(0)));
+        assert_eq!(NextStep::HoldGroup(0).with_counts_key(true), Ok(NextStep::CountedHoldGroup(0)));
         for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
-            assert_eq!(next.counted_if(false), Ok(next));
-            assert!(next.counted_if(true).unwrap_err().contains("set `retry_after_ms`"));
+            assert_eq!(next.with_counts_key(false), Ok(next));
+            assert!(next.with_counts_key(true).unwrap_err().contains("set `retry_after_ms`"));
         }
     }
 }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
+use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, deserialize_strict_setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
-use crate::jobs::output_limit::{keep_output_fault, output_limit};
+use crate::jobs::output_limit::{keep_output_error, output_limit};
 #[cfg(feature = "server")]
 use crate::jobs::resources::Size;
 use crate::msgpack::unpack::list;
@@ -40,7 +40,7 @@ pub const TAGS_MAX: usize = 16;
 pub const ON_FAILURE_BYTES_MAX: usize = 4096;
 
 /// Returns an error message if a failure command is invalid.
-pub(crate) fn on_failure_fault(command: &str) -> Option<String> {
+pub(crate) fn on_failure_error(command: &str) -> Option<String> {
     let is_valid = !command.trim().is_empty()
         && command.len() <= ON_FAILURE_BYTES_MAX
         && !command.contains('\0');
@@ -91,7 +91,7 @@ macro_rules! options {
             /// Returns one row per option: the name, whether the value differs from the default,
             /// and the value.
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
-                let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.shown()),)*];
+                let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.display_value()),)*];
                 let cron = self.cron.as_deref().into_iter().flat_map(cron_rows);
                 let setup = self.setup.as_deref().into_iter().flat_map(setup_rows);
                 own.into_iter().chain(cron).chain(setup)
@@ -136,7 +136,7 @@ macro_rules! options {
         #[serde(remote = "Options", default = "Options::default", deny_unknown_fields)]
         struct KnownOptions {
             $($name: $type,)*
-            #[serde(deserialize_with = "known_setup")]
+            #[serde(deserialize_with = "deserialize_strict_setup")]
             setup: Option<Arc<Setup>>,
         }
     };
@@ -301,14 +301,14 @@ impl Options {
         self.tags
             .fault()
             .or_else(|| self.setup.as_ref()?.fault())
-            .or_else(|| self.array_fault())
-            .or_else(|| self.meta.fault())
-            .or_else(|| keep_output_fault(self.keep_output?.into()))
-            .or_else(|| on_failure_fault(self.on_failure.as_ref()?))
+            .or_else(|| self.array_error())
+            .or_else(|| self.meta.validation_error())
+            .or_else(|| keep_output_error(self.keep_output?.into()))
+            .or_else(|| on_failure_error(self.on_failure.as_ref()?))
     }
 
     /// Returns an error message if a caller has set the `cron` option.
-    pub(crate) fn origin_fault(&self) -> Option<String> {
+    pub(crate) fn origin_error(&self) -> Option<String> {
         self.cron.as_ref().map(|_| "the `cron` option is set by the cluster: omit it".into())
     }
 
@@ -487,15 +487,15 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
     let rows = [
         ("chdir", chdir.is_some(), chdir.as_deref().map_or(Shown::Nothing, Shown::Text)),
         ("env", !env.is_empty(), Shown::Variables(env)),
-        ("kill_after_ms", kill_after_ms.is_some(), kill_after_ms.shown()),
+        ("kill_after_ms", kill_after_ms.is_some(), kill_after_ms.display_value()),
         ("ok_codes", !ok_codes.is_empty(), Shown::Codes(ok_codes)),
         ("final_codes", !final_codes.is_empty(), Shown::Codes(final_codes)),
         ("stdin_bytes", stdin.is_some(), Shown::Number(stdin_bytes)),
         ("lease", *lease == Some(Lease::Auto), Shown::Text("auto")),
         ("lease_ms", lease_ms.is_some(), Shown::Number(lease_ms.unwrap_or_default())),
         ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
-        ("slots", slots.is_some(), slots.shown()),
-        ("array_size", array_size.is_some(), array_size.shown()),
+        ("slots", slots.is_some(), slots.display_value()),
+        ("array_size", array_size.is_some(), array_size.display_value()),
         ("need", !need.is_empty(), Shown::Text(need.as_str())),
         (
             "stdout_path",
@@ -514,8 +514,11 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
 /// Like [`Options::rows`], for the details of a cron's job.
 fn cron_rows(origin: &CronOrigin) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
     let CronOrigin { name: _, slot_ms, failed_job } = origin;
-    [("slot_ms", true, slot_ms.shown()), ("failed_job", failed_job.is_some(), failed_job.shown())]
-        .into_iter()
+    [
+        ("slot_ms", true, slot_ms.display_value()),
+        ("failed_job", failed_job.is_some(), failed_job.display_value()),
+    ]
+    .into_iter()
 }
 
 /// An option's value, for display.
@@ -538,7 +541,7 @@ trait OptionValue {
     /// Upper bound on the part of the encoded value that `encoded_bytes` does not count.
     const FIXED_BYTES: usize;
 
-    fn shown(&self) -> Shown<'_>;
+    fn display_value(&self) -> Shown<'_>;
     fn heap_bytes(&self) -> usize;
     fn encoded_bytes(&self) -> usize;
 }
@@ -549,7 +552,7 @@ macro_rules! option_values {
         $(impl OptionValue for $type {
             const FIXED_BYTES: usize = $fixed;
 
-            fn shown(&self) -> Shown<'_> { let $it = self; $shown }
+            fn display_value(&self) -> Shown<'_> { let $it = self; $shown }
             fn heap_bytes(&self) -> usize { 0 $(+ { let $it = self; $heap })? }
             fn encoded_bytes(&self) -> usize { 0 $(+ { let $it = self; $encoded })? }
         })*
@@ -572,7 +575,7 @@ option_values! {
     GroupName: it => Shown::Text(it.as_str()), fixed 0,
         heap it.as_str().len() + 64, encoded it.as_str().len() + 3;
     Metadata: it => Shown::Variables(it.as_map()), fixed 0,
-        heap it.memory(), encoded it.encoded_bytes_max();
+        heap it.memory_bytes(), encoded it.encoded_bytes_max();
     // The heap size includes the job's entry in its cron's index.
     Arc<CronOrigin>: it => Shown::Text(it.name.as_str()), fixed 0,
         heap it.name.as_str().len() + 128, encoded it.name.as_str().len() + 64;
@@ -587,8 +590,8 @@ option_values! {
 impl<T: OptionValue> OptionValue for Option<T> {
     const FIXED_BYTES: usize = T::FIXED_BYTES;
 
-    fn shown(&self) -> Shown<'_> {
-        self.as_ref().map_or(Shown::Nothing, T::shown)
+    fn display_value(&self) -> Shown<'_> {
+        self.as_ref().map_or(Shown::Nothing, T::display_value)
     }
 
     fn heap_bytes(&self) -> usize {
@@ -632,14 +635,14 @@ impl fmt::Display for Shown<'_> {
 pub(crate) struct Known(#[serde(with = "KnownOptions")] pub(crate) Options);
 
 /// Deserializes optional options, rejecting unknown keys.
-pub(crate) fn known<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_strict_options<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Arc<Options>>, D::Error> {
-    Ok(known_value(deserializer)?.map(Arc::new))
+    Ok(deserialize_strict_value(deserializer)?.map(Arc::new))
 }
 
-/// Like [`known`], without the `Arc`.
-pub(crate) fn known_value<'de, D: Deserializer<'de>>(
+/// Like [`deserialize_strict_options`], without the `Arc`.
+pub(crate) fn deserialize_strict_value<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Options>, D::Error> {
     Ok(Option::<Known>::deserialize(deserializer)?.map(|Known(options)| options))

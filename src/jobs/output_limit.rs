@@ -24,7 +24,7 @@ pub(crate) fn output_limit(keep_output: Option<u32>) -> usize {
 }
 
 /// Returns an error message if `bytes` is not a valid `keep_output`.
-pub(crate) fn keep_output_fault(bytes: u64) -> Option<String> {
+pub(crate) fn keep_output_error(bytes: u64) -> Option<String> {
     let range = KEEP_OUTPUT_BYTES_MIN as u64..=KEEP_OUTPUT_BYTES_MAX as u64;
     (!range.contains(&bytes))
         .then(|| format!("cannot keep {bytes} bytes of output: keep-output must be 1KiB to 1MiB"))

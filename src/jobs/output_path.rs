@@ -6,7 +6,7 @@ use crate::types::JobId;
 const PATH_BYTES_MAX: usize = 4095;
 
 /// Replaces `{id}` and `{attempt}`. A doubled brace stands for itself.
-pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
+pub(crate) fn expand(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
     if !path.contains(['{', '}']) {
         return Ok(path.into());
     }
@@ -27,13 +27,13 @@ pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, St
 }
 
 /// Returns an error message if the path is invalid.
-pub(super) fn fault(path: &str) -> Option<String> {
+pub(super) fn validation_error(path: &str) -> Option<String> {
     if path.is_empty() || path.len() > PATH_BYTES_MAX || path.contains('\0') {
         return Some(format!(
             "the path must be 1 to {PATH_BYTES_MAX} bytes long and contain no zero byte"
         ));
     }
-    fill(path, JobId([0; 16]), 0).err()
+    expand(path, JobId([0; 16]), 0).err()
 }
 
 #[cfg(test)]
@@ -46,10 +46,10 @@ mod tests {
 
     #[test]
     fn placeholders_are_filled_and_other_braces_rejected() {
-        assert_eq!(fill("o/{id}.{attempt}", ID, 3), Ok(format!("o/{ID}.3")));
-        assert_eq!(fill("{{id}}{{{attempt}}}", ID, 3), Ok("{id}{3}".into()));
+        assert_eq!(expand("o/{id}.{attempt}", ID, 3), Ok(format!("o/{ID}.3")));
+        assert_eq!(expand("{{id}}{{{attempt}}}", ID, 3), Ok("{id}{3}".into()));
         for path in ["", "{", "}", "{index}", "{id", "{ID}", "{id}}", "a\0"] {
-            assert!(fault(path).is_some(), "{path}");
+            assert!(validation_error(path).is_some(), "{path}");
         }
     }
 
@@ -57,7 +57,10 @@ mod tests {
         #[test]
         fn escaped_text_stays_text(text in "(\\{|\\}|id|attempt|é){0,12}") {
             let escaped = text.replace('{', "{{").replace('}', "}}");
-            prop_assert_eq!(fill(&format!("{escaped}{{attempt}}"), ID, 1), Ok(format!("{text}1")));
+            prop_assert_eq!(
+                expand(&format!("{escaped}{{attempt}}"), ID, 1),
+                Ok(format!("{text}1"))
+            );
         }
     }
 }

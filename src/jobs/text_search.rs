@@ -11,36 +11,36 @@ pub const TEXT_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text {
     /// In lower case.
-    wanted: String,
+    needle: String,
 }
 
 impl Text {
     #[must_use]
     pub fn new(text: &str) -> Self {
-        Self { wanted: text.to_lowercase() }
+        Self { needle: text.to_lowercase() }
     }
 
     /// Searches NUL-separated words. A space in the search text matches the boundary between two
     /// words of a command.
     #[must_use]
     pub fn is_in_words(&self, words: &[u8]) -> bool {
-        self.is_in(words, b' ')
+        self.occurs_in(words, b' ')
     }
 
     /// Searches a payload. Invalid UTF-8 never matches.
     #[must_use]
     pub fn is_in_payload(&self, payload: &[u8]) -> bool {
-        self.is_in(payload, 0)
+        self.occurs_in(payload, 0)
     }
 
     /// Searches `bytes`, treating each NUL as `gap`.
-    fn is_in(&self, bytes: &[u8], gap: u8) -> bool {
+    fn occurs_in(&self, bytes: &[u8], gap: u8) -> bool {
         let Ok(text) = std::str::from_utf8(bytes) else { return false };
-        if !self.wanted.is_ascii() {
+        if !self.needle.is_ascii() {
             let gap = char::from(gap).to_string();
-            return text.to_lowercase().replace('\0', &gap).contains(&self.wanted);
+            return text.to_lowercase().replace('\0', &gap).contains(&self.needle);
         }
-        let wanted = self.wanted.as_bytes();
+        let wanted = self.needle.as_bytes();
         bytes.windows(wanted.len().max(1)).any(|window| {
             let shown = window.iter().map(|byte| if *byte == 0 { gap } else { *byte });
             shown.map(|byte| byte.to_ascii_lowercase()).eq(wanted.iter().copied())
@@ -73,7 +73,7 @@ impl IdPart {
     /// Returns whether `id` starts or ends with these digits.
     #[must_use]
     pub fn fits(self, id: JobId) -> bool {
-        self.begins(id) || self.ends(id)
+        self.is_prefix_of(id) || self.is_suffix_of(id)
     }
 
     /// Returns whether the match is too long to be a coincidence. A short prefix is not enough,
@@ -81,15 +81,15 @@ impl IdPart {
     /// purged.
     #[must_use]
     pub fn surely_means(self, id: JobId) -> bool {
-        self.ends(id) && self.digits >= Self::UNIQUE_DIGITS
-            || self.begins(id) && self.digits >= Self::TIME_DIGITS + Self::UNIQUE_DIGITS
+        self.is_suffix_of(id) && self.digits >= Self::UNIQUE_DIGITS
+            || self.is_prefix_of(id) && self.digits >= Self::TIME_DIGITS + Self::UNIQUE_DIGITS
     }
 
-    fn begins(self, id: JobId) -> bool {
+    fn is_prefix_of(self, id: JobId) -> bool {
         u128::from_be_bytes(id.0) >> (128 - 4 * self.digits) == self.value
     }
 
-    fn ends(self, id: JobId) -> bool {
+    fn is_suffix_of(self, id: JobId) -> bool {
         u128::from_be_bytes(id.0) & ((1 << (4 * self.digits)) - 1) == self.value
     }
 }

@@ -14,12 +14,12 @@ const SECRET_CHARS: usize = 43;
 const NUMBER_CHARS: usize = 22;
 
 /// Length of the trailing checksum.
-const SUM_CHARS: usize = 6;
+const CHECKSUM_CHARS: usize = 6;
 
-const LETTERS: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+const ALPHABET: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 /// Ids use only digits and lower-case letters.
-const ID_LETTERS: u8 = 36;
+const ID_ALPHABET_LEN: u8 = 36;
 
 /// Generates a token.
 pub fn make(mut random: impl FnMut() -> u8) -> Secret {
@@ -28,13 +28,13 @@ pub fn make(mut random: impl FnMut() -> u8) -> Secret {
         // Rejection sampling avoids modulo bias.
         let byte = random();
         if byte < u8::MAX / count * count {
-            return LETTERS.get(usize::from(byte % count)).copied().map_or('0', char::from);
+            return ALPHABET.get(usize::from(byte % count)).copied().map_or('0', char::from);
         }
     };
-    text.extend((0..TOKEN_ID_CHARS).map(|_| letter(ID_LETTERS)));
+    text.extend((0..TOKEN_ID_CHARS).map(|_| letter(ID_ALPHABET_LEN)));
     text.push('_');
     text.extend((0..SECRET_CHARS).map(|_| letter(62)));
-    text.extend(sum(&text));
+    text.extend(checksum(&text));
     Secret::new(&text)
 }
 
@@ -44,11 +44,11 @@ pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
     for (mut number, digits) in numbers.into_iter().zip([NUMBER_CHARS, SECRET_CHARS - NUMBER_CHARS])
     {
         for _ in 0..digits {
-            text.extend(LETTERS.get((number % 62) as usize).copied().map(char::from));
+            text.extend(ALPHABET.get((number % 62) as usize).copied().map(char::from));
             number /= 62;
         }
     }
-    text.extend(sum(&text));
+    text.extend(checksum(&text));
     Secret::new(&text)
 }
 
@@ -56,15 +56,15 @@ pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
 pub(crate) fn first_number(secret: &Secret) -> Option<u128> {
     let digits = secret.expose().rsplit_once('_')?.1.as_bytes().get(..NUMBER_CHARS)?;
     digits.iter().rev().try_fold(0_u128, |number, digit| {
-        let value = LETTERS.iter().position(|letter| letter == digit)?;
+        let value = ALPHABET.iter().position(|letter| letter == digit)?;
         number.checked_mul(62)?.checked_add(value as u128)
     })
 }
 
-fn sum(text: &str) -> [char; SUM_CHARS] {
+fn checksum(text: &str) -> [char; CHECKSUM_CHARS] {
     let mut rest = crc32fast::hash(text.as_bytes());
     std::array::from_fn(|_| {
-        let letter = LETTERS.get(rest as usize % LETTERS.len()).copied().unwrap_or(b'0');
+        let letter = ALPHABET.get(rest as usize % ALPHABET.len()).copied().unwrap_or(b'0');
         rest /= 62;
         char::from(letter)
     })
@@ -75,14 +75,14 @@ fn sum(text: &str) -> [char; SUM_CHARS] {
 pub fn fault(secret: &Secret) -> Option<&'static str> {
     let text = secret.expose();
     let is_form = id(secret).is_some()
-        && text.len() == TOKEN_PREFIX.len() + TOKEN_ID_CHARS + 1 + SECRET_CHARS + SUM_CHARS;
-    let Some((before, written)) = text.split_at_checked(text.len().saturating_sub(SUM_CHARS))
+        && text.len() == TOKEN_PREFIX.len() + TOKEN_ID_CHARS + 1 + SECRET_CHARS + CHECKSUM_CHARS;
+    let Some((before, written)) = text.split_at_checked(text.len().saturating_sub(CHECKSUM_CHARS))
     else {
         return Some("not a token: expected 61 characters starting with rq_");
     };
     match is_form {
         false => Some("not a token: expected 61 characters starting with rq_"),
-        true if !written.chars().eq(sum(before)) => {
+        true if !written.chars().eq(checksum(before)) => {
             Some("the token's checksum is wrong: check it for typos")
         }
         true => None,

@@ -129,10 +129,10 @@ impl<'a> Reader<'a> {
             0xcd => Ok(Token::Unsigned(u16::from_be_bytes(self.array()?).into())),
             0xce => Ok(Token::Unsigned(u32::from_be_bytes(self.array()?).into())),
             0xcf => Ok(Token::Unsigned(u64::from_be_bytes(self.array()?))),
-            0xd0 => Ok(signed(i8::from_be_bytes(self.array()?).into())),
-            0xd1 => Ok(signed(i16::from_be_bytes(self.array()?).into())),
-            0xd2 => Ok(signed(i32::from_be_bytes(self.array()?).into())),
-            0xd3 => Ok(signed(i64::from_be_bytes(self.array()?))),
+            0xd0 => Ok(signed_token(i8::from_be_bytes(self.array()?).into())),
+            0xd1 => Ok(signed_token(i16::from_be_bytes(self.array()?).into())),
+            0xd2 => Ok(signed_token(i32::from_be_bytes(self.array()?).into())),
+            0xd3 => Ok(signed_token(i64::from_be_bytes(self.array()?))),
             0xd9 => self.length8().and_then(|count| self.text(count)),
             0xda => self.length16().and_then(|count| self.text(count)),
             0xdb => self.length32().and_then(|count| self.text(count)),
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
             0xdd => self.length32().and_then(|count| self.elements(count)),
             0xde => self.length16().and_then(|count| self.map(count)),
             0xdf => self.length32().and_then(|count| self.map(count)),
-            0xe0..=0xff => Ok(signed(head.cast_signed().into())),
+            0xe0..=0xff => Ok(signed_token(head.cast_signed().into())),
             0xc1 | 0xc7..=0xcb | 0xd4..=0xd8 => Err(PackError::Format(head)),
         }
     }
@@ -259,7 +259,7 @@ pub fn mismatch(wanted: &str, found: Token<'_>) -> PackError {
     PackError::Mismatch(format!("expected {wanted}, found {}", found.type_name()))
 }
 
-fn signed(number: i64) -> Token<'static> {
+fn signed_token(number: i64) -> Token<'static> {
     u64::try_from(number).map_or(Token::Negative(number), Token::Unsigned)
 }
 
@@ -270,22 +270,22 @@ pub fn scan(bytes: &[u8]) -> Result<(), PackError> {
 
 /// Like [`scan`], with a custom limit on the number of values.
 pub fn scan_bounded(bytes: &[u8], elements_max: usize) -> Result<(), PackError> {
-    let mut scan = Scan { reader: Reader::new(bytes), left: elements_max, elements_max };
-    scan.value(0)?;
+    let mut scan = Scan { reader: Reader::new(bytes), values_left: elements_max, elements_max };
+    scan.scan_value(0)?;
     scan.reader.finish()
 }
 
 /// A scan in progress; `left` is the number of values still allowed.
 struct Scan<'a> {
     reader: Reader<'a>,
-    left: usize,
+    values_left: usize,
     elements_max: usize,
 }
 
 impl<'a> Scan<'a> {
     /// Scans one value that is nested `depth` levels deep.
-    fn value(&mut self, depth: usize) -> Result<(), PackError> {
-        match self.counted()? {
+    fn scan_value(&mut self, depth: usize) -> Result<(), PackError> {
+        match self.next_counted()? {
             Token::Nil
             | Token::Bool(_)
             | Token::Unsigned(_)
@@ -293,29 +293,30 @@ impl<'a> Scan<'a> {
             | Token::Text(_)
             | Token::Bytes(_) => Ok(()),
             Token::Array(_) | Token::Map(_) if depth >= DEPTH_MAX => Err(PackError::TooDeep),
-            Token::Array(count) => (0..count).try_for_each(|_| self.value(depth + 1)),
-            Token::Map(count) => self.map(count, depth),
+            Token::Array(count) => (0..count).try_for_each(|_| self.scan_value(depth + 1)),
+            Token::Map(count) => self.scan_map(count, depth),
         }
     }
 
-    fn map(&mut self, count: usize, depth: usize) -> Result<(), PackError> {
+    fn scan_map(&mut self, count: usize, depth: usize) -> Result<(), PackError> {
         if count > MAP_ENTRIES_MAX {
             return Err(PackError::MapTooLarge(count));
         }
         let mut keys: Vec<&'a str> = Vec::with_capacity(count);
         for _ in 0..count {
-            let Token::Text(key) = self.counted()? else { return Err(PackError::KeyNotText) };
+            let Token::Text(key) = self.next_counted()? else { return Err(PackError::KeyNotText) };
             if keys.contains(&key) {
                 return Err(PackError::DuplicateKey(key.chars().take(64).collect()));
             }
             keys.push(key);
-            self.value(depth + 1)?;
+            self.scan_value(depth + 1)?;
         }
         Ok(())
     }
 
-    fn counted(&mut self) -> Result<Token<'a>, PackError> {
-        self.left = self.left.checked_sub(1).ok_or(PackError::TooMany(self.elements_max))?;
+    fn next_counted(&mut self) -> Result<Token<'a>, PackError> {
+        self.values_left =
+            self.values_left.checked_sub(1).ok_or(PackError::TooMany(self.elements_max))?;
         self.reader.token()
     }
 }

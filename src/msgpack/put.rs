@@ -3,15 +3,15 @@
 use bytes::{BufMut, BytesMut};
 
 /// How many integers `uints` buffers before it appends them.
-const GATHERED: usize = 8;
+const BUFFERED_INTS: usize = 8;
 
 /// Size of the widest integer encoding.
-const WIDEST: usize = 9;
+const INT_BYTES_MAX: usize = 9;
 
-const ROOM: &str = "the buffer has room for the widest encoding of each value";
+const EXPECT_ROOM: &str = "the buffer has room for the widest encoding of each value";
 
 /// The panic message for a length that does not fit in MessagePack's 32 bits.
-const BOUNDED: &str = "our strings, payloads and lists are far smaller than 4 GiB";
+const EXPECT_BOUNDED: &str = "our strings, payloads and lists are far smaller than 4 GiB";
 
 pub fn uint(out: &mut BytesMut, number: u64) {
     let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
@@ -25,10 +25,10 @@ pub fn uint(out: &mut BytesMut, number: u64) {
 }
 
 pub fn uints(out: &mut BytesMut, numbers: &[u64]) {
-    for some in numbers.chunks(GATHERED) {
+    for some in numbers.chunks(BUFFERED_INTS) {
         // Buffer the integers on the stack, because growing `out` costs more than encoding an
         // integer.
-        let (mut gathered, mut len) = ([0; GATHERED * WIDEST], 0);
+        let (mut gathered, mut len) = ([0; BUFFERED_INTS * INT_BYTES_MAX], 0);
         for number in some {
             let (tag, width) = match number {
                 0..=0x7f => (None, 1),
@@ -43,10 +43,10 @@ pub fn uints(out: &mut BytesMut, numbers: &[u64]) {
             }
             let bytes = number.to_be_bytes();
             let place = gathered.get_mut(len..len + width);
-            place.expect(ROOM).copy_from_slice(bytes.get(8 - width..).expect(ROOM));
+            place.expect(EXPECT_ROOM).copy_from_slice(bytes.get(8 - width..).expect(EXPECT_ROOM));
             len += width;
         }
-        out.extend_from_slice(gathered.get(..len).expect(ROOM));
+        out.extend_from_slice(gathered.get(..len).expect(EXPECT_ROOM));
     }
 }
 
@@ -59,7 +59,7 @@ pub fn nil(out: &mut BytesMut) {
 }
 
 pub fn bytes(out: &mut BytesMut, bytes: &[u8]) {
-    let [a, b, c, d] = length(bytes.len());
+    let [a, b, c, d] = length_prefix(bytes.len());
     match bytes.len() {
         0..=0xff => out.extend_from_slice(&[0xc4, d]),
         0x100..=0xffff => out.extend_from_slice(&[0xc5, c, d]),
@@ -69,7 +69,7 @@ pub fn bytes(out: &mut BytesMut, bytes: &[u8]) {
 }
 
 pub fn text(out: &mut BytesMut, text: &str) {
-    let [a, b, c, d] = length(text.len());
+    let [a, b, c, d] = length_prefix(text.len());
     match text.len() {
         0..=0x1f => out.put_u8(0xa0 | d),
         0x20..=0xff => out.extend_from_slice(&[0xd9, d]),
@@ -81,16 +81,16 @@ pub fn text(out: &mut BytesMut, text: &str) {
 
 /// Appends an array header; the caller appends the elements.
 pub fn array(out: &mut BytesMut, elements: usize) {
-    collection(out, elements, 0x90, 0xdc);
+    collection_header(out, elements, 0x90, 0xdc);
 }
 
 /// Appends a map header; the caller appends the entries.
 pub fn map(out: &mut BytesMut, pairs: usize) {
-    collection(out, pairs, 0x80, 0xde);
+    collection_header(out, pairs, 0x80, 0xde);
 }
 
-fn collection(out: &mut BytesMut, count: usize, short: u8, wide: u8) {
-    let [a, b, c, d] = length(count);
+fn collection_header(out: &mut BytesMut, count: usize, short: u8, wide: u8) {
+    let [a, b, c, d] = length_prefix(count);
     match count {
         0..=0xf => out.put_u8(short | d),
         0x10..=0xffff => out.extend_from_slice(&[wide, c, d]),
@@ -98,8 +98,8 @@ fn collection(out: &mut BytesMut, count: usize, short: u8, wide: u8) {
     }
 }
 
-fn length(count: usize) -> [u8; 4] {
-    u32::try_from(count).expect(BOUNDED).to_be_bytes()
+fn length_prefix(count: usize) -> [u8; 4] {
+    u32::try_from(count).expect(EXPECT_BOUNDED).to_be_bytes()
 }
 
 #[cfg(test)]
@@ -107,43 +107,43 @@ mod tests {
     use super::*;
     use serde::Serialize;
 
-    fn written(write: impl FnOnce(&mut BytesMut)) -> Vec<u8> {
+    fn encoded(write: impl FnOnce(&mut BytesMut)) -> Vec<u8> {
         let mut out = BytesMut::new();
         write(&mut out);
         out.to_vec()
     }
 
-    fn expected(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
+    fn reference_encoding(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
         rmp_serde::to_vec(value).unwrap()
     }
 
     /// Values on both sides of each boundary between encodings.
-    const BORDERS: [usize; 12] = [0, 1, 15, 16, 31, 32, 127, 128, 255, 256, 65_535, 65_536];
+    const BOUNDARIES: [usize; 12] = [0, 1, 15, 16, 31, 32, 127, 128, 255, 256, 65_535, 65_536];
 
     #[test]
     fn each_value_is_written_as_other_writers_do() {
         for number in
-            BORDERS.map(|it| it as u64).into_iter().chain([u64::MAX, 1 << 32, (1 << 32) - 1])
+            BOUNDARIES.map(|it| it as u64).into_iter().chain([u64::MAX, 1 << 32, (1 << 32) - 1])
         {
-            assert_eq!(written(|out| uint(out, number)), expected(&number));
+            assert_eq!(encoded(|out| uint(out, number)), reference_encoding(&number));
         }
-        let numbers: Vec<u64> = BORDERS.map(|it| it as u64 * 77_777_777).to_vec();
-        let each = numbers.iter().flat_map(expected).collect::<Vec<u8>>();
-        assert_eq!(written(|out| uints(out, &numbers)), each);
-        for length in BORDERS {
+        let numbers: Vec<u64> = BOUNDARIES.map(|it| it as u64 * 77_777_777).to_vec();
+        let each = numbers.iter().flat_map(reference_encoding).collect::<Vec<u8>>();
+        assert_eq!(encoded(|out| uints(out, &numbers)), each);
+        for length in BOUNDARIES {
             let letters = "x".repeat(length);
-            assert_eq!(written(|out| text(out, &letters)), expected(&letters));
+            assert_eq!(encoded(|out| text(out, &letters)), reference_encoding(&letters));
             let raw = serde_bytes::Bytes::new(letters.as_bytes());
-            assert_eq!(written(|out| bytes(out, letters.as_bytes())), expected(raw));
+            assert_eq!(encoded(|out| bytes(out, letters.as_bytes())), reference_encoding(raw));
             let list = vec![0_u8; length];
-            let heads = written(|out| array(out, length));
-            assert_eq!([heads, list.clone()].concat(), expected(&list));
+            let heads = encoded(|out| array(out, length));
+            assert_eq!([heads, list.clone()].concat(), reference_encoding(&list));
         }
-        assert_eq!(written(|out| map(out, 2)), [0x82]);
-        assert_eq!(written(|out| map(out, 16)), [0xde, 0, 16]);
-        assert_eq!(written(|out| map(out, 1 << 16)), [0xdf, 0, 1, 0, 0]);
-        assert_eq!(written(|out| boolean(out, true)), expected(&true));
-        assert_eq!(written(|out| boolean(out, false)), expected(&false));
-        assert_eq!(written(nil), expected(&()));
+        assert_eq!(encoded(|out| map(out, 2)), [0x82]);
+        assert_eq!(encoded(|out| map(out, 16)), [0xde, 0, 16]);
+        assert_eq!(encoded(|out| map(out, 1 << 16)), [0xdf, 0, 1, 0, 0]);
+        assert_eq!(encoded(|out| boolean(out, true)), reference_encoding(&true));
+        assert_eq!(encoded(|out| boolean(out, false)), reference_encoding(&false));
+        assert_eq!(encoded(nil), reference_encoding(&()));
     }
 }

@@ -105,7 +105,7 @@ pub fn bears<T>(bytes: usize, count: usize) -> bool {
 pub fn list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    ListOf(Each(PhantomData)).deserialize(deserializer)
+    ListOf(ElementSeed(PhantomData)).deserialize(deserializer)
 }
 
 /// Wraps the [`list`] function in a type, for callers that cannot pass a function.
@@ -155,9 +155,9 @@ where
 }
 
 /// A stateless element deserializer.
-struct Each<T>(PhantomData<T>);
+struct ElementSeed<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for &mut Each<T> {
+impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for &mut ElementSeed<T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
@@ -173,7 +173,7 @@ struct Unpacker<'de> {
 }
 
 impl<'de> Unpacker<'de> {
-    fn sequence<V: Visitor<'de>>(
+    fn read_sequence<V: Visitor<'de>>(
         &mut self,
         visitor: V,
         left: usize,
@@ -186,7 +186,11 @@ impl<'de> Unpacker<'de> {
         Ok(value)
     }
 
-    fn pairs<V: Visitor<'de>>(&mut self, visitor: V, left: usize) -> Result<V::Value, PackError> {
+    fn read_pairs<V: Visitor<'de>>(
+        &mut self,
+        visitor: V,
+        left: usize,
+    ) -> Result<V::Value, PackError> {
         let is_grown = Cell::new(false);
         let mut elements =
             Elements { unpacker: self, left, destination: Destination::Fields, is_grown };
@@ -218,8 +222,8 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
             Token::Negative(number) => visitor.visit_i64(number),
             Token::Text(text) => visitor.visit_borrowed_str(text),
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
-            Token::Array(left) => self.sequence(visitor, left, Destination::List),
-            Token::Map(left) => self.pairs(visitor, left),
+            Token::Array(left) => self.read_sequence(visitor, left, Destination::List),
+            Token::Map(left) => self.read_pairs(visitor, left),
         }
     }
 
@@ -258,7 +262,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, PackError> {
         let token = self.reader.token()?;
         let Token::Map(left) = token else { return Err(mismatch("a map", token)) };
-        self.pairs(visitor, left)
+        self.read_pairs(visitor, left)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -269,11 +273,11 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
     ) -> Result<V::Value, PackError> {
         let token = self.reader.token()?;
         if let Token::Map(left) = token {
-            return self.pairs(visitor, left);
+            return self.read_pairs(visitor, left);
         }
         match (token, self.structs) {
             (Token::Array(left), Structs::Either) => {
-                self.sequence(visitor, left, Destination::Fields)
+                self.read_sequence(visitor, left, Destination::Fields)
             }
             (token, _) => Err(mismatch("a map", token)),
         }
@@ -285,7 +289,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
         visitor: V,
     ) -> Result<V::Value, PackError> {
         let left = self.reader.array_head()?;
-        self.sequence(visitor, left, Destination::Fields)
+        self.read_sequence(visitor, left, Destination::Fields)
     }
 
     /// A unit variant is a string. Any other variant is a map with one entry.
@@ -297,13 +301,13 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
     ) -> Result<V::Value, PackError> {
         let token = self.reader.token()?;
         if let Token::Text(name) = token {
-            return visitor.visit_enum(Choice { name, content: None });
+            return visitor.visit_enum(EnumReader { name, content: None });
         }
         if token != Token::Map(1) {
             return Err(mismatch("a string or a map of one pair", token));
         }
         let name = self.reader.str()?;
-        visitor.visit_enum(Choice { name, content: Some(self) })
+        visitor.visit_enum(EnumReader { name, content: Some(self) })
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, PackError> {
@@ -411,12 +415,12 @@ impl<'de> MapAccess<'de> for Elements<'_, 'de> {
     }
 }
 
-struct Choice<'a, 'de> {
+struct EnumReader<'a, 'de> {
     name: &'de str,
     content: Option<&'a mut Unpacker<'de>>,
 }
 
-impl<'a, 'de> EnumAccess<'de> for Choice<'a, 'de> {
+impl<'a, 'de> EnumAccess<'de> for EnumReader<'a, 'de> {
     type Error = PackError;
     type Variant = Content<'a, 'de>;
 
@@ -433,7 +437,7 @@ impl<'a, 'de> EnumAccess<'de> for Choice<'a, 'de> {
 struct Content<'a, 'de>(Option<&'a mut Unpacker<'de>>);
 
 impl<'a, 'de> Content<'a, 'de> {
-    fn needed(self) -> Result<&'a mut Unpacker<'de>, PackError> {
+    fn required(self) -> Result<&'a mut Unpacker<'de>, PackError> {
         self.0
             .ok_or_else(|| PackError::Mismatch("expected a map of one pair, found a string".into()))
     }
@@ -450,7 +454,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, PackError> {
-        seed.deserialize(self.needed()?)
+        seed.deserialize(self.required()?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(
@@ -458,7 +462,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _count: usize,
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.needed()?.deserialize_any(visitor)
+        self.required()?.deserialize_any(visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -466,6 +470,6 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.needed()?.deserialize_map(visitor)
+        self.required()?.deserialize_map(visitor)
     }
 }

@@ -56,12 +56,12 @@ const NO_PREAMBLE: &str = "invalid connection preamble: the client speaks anothe
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
 /// Interval between keepalive probes. The connection is dropped after three failed probes.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long data sent to a peer may stay unacknowledged. Without this limit, TCP backs off during a
 /// partition and takes seconds to recover afterwards. With the limit, the link breaks and is
 /// redialled immediately.
-const PEER_UNACKED: Duration = Duration::from_secs(2);
+const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Binds a listening socket at the first local address that `addr` resolves to.
 pub fn listen(addr: &str) -> io::Result<std::net::TcpListener> {
@@ -127,16 +127,16 @@ fn bind(at: std::net::SocketAddr) -> io::Result<std::net::TcpListener> {
     socket.set_tcp_nodelay(true)?;
     // Receive out-of-band data inline. Otherwise unread data would keep the socket readable.
     socket.set_out_of_band_inline(true)?;
-    keep_alive(&SockRef::from(&socket))?;
+    enable_keepalive(&SockRef::from(&socket))?;
     socket.bind(&at.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
 }
 
-fn keep_alive(socket: &SockRef<'_>) -> io::Result<()> {
+fn enable_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_EVERY)
+        .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(3);
     socket.set_tcp_keepalive(&keepalive)
 }
@@ -158,7 +158,7 @@ async fn connect(
         let socket = SockRef::from(&plain);
         socket.set_tcp_nodelay(true)?;
         socket.set_tcp_user_timeout(Some(unacked))?;
-        keep_alive(&socket)?;
+        enable_keepalive(&socket)?;
         let second = plain.try_clone()?;
         io::Result::Ok((TcpStream::from(plain), second))
     };
@@ -182,7 +182,7 @@ async fn connect(
 
 /// Connects to another node for a single request, with TLS if possible.
 pub async fn dial(ctx: &Ctx, addr: &str) -> io::Result<Stream> {
-    Ok(connect(ctx, addr, PEER_UNACKED).await?.0)
+    Ok(connect(ctx, addr, PEER_ACK_TIMEOUT).await?.0)
 }
 
 pub async fn within<T>(
@@ -210,7 +210,7 @@ pub async fn write(
     patience: Duration,
 ) -> io::Result<()> {
     for frame in batch {
-        within(patience, feed(frames, frame)).await?;
+        within(patience, buffer_frame(frames, frame)).await?;
     }
     within(patience, async { SinkExt::<Frame>::flush(frames).await.map_err(io_error) }).await
 }
@@ -237,7 +237,7 @@ pub fn write_now(socket: SockRef<'_>, mut out: BytesMut) -> io::Result<Bytes> {
     Ok(out.freeze())
 }
 
-async fn feed(frames: &mut Frames, frame: Frame) -> io::Result<()> {
+async fn buffer_frame(frames: &mut Frames, frame: Frame) -> io::Result<()> {
     match frames.feed(frame).await {
         // Nothing was written, so the connection is still usable.
         Err(error @ FrameError::TooLarge { .. }) => {
@@ -316,8 +316,8 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Some(Err(FrameError::Io(error))) => return Err(error),
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
-            let judged = judge(ctx, &frame, &caller, reserved).await;
-            if judged.as_ref().is_err_and(|reject| must_hang_up(ctx, reject, &frame)) {
+            let judged = admit_caller(ctx, &frame, &caller, reserved).await;
+            if judged.as_ref().is_err_and(|reject| must_close_silently(ctx, reject, &frame)) {
                 return Err(io::Error::other("this node has not caught up yet"));
             }
             judged.map(|judged| (judged, frame.corr))
@@ -325,9 +325,9 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
     };
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     match judged {
-        Ok((AcceptedCaller { guest, place, claim, pass, token }, corr)) => {
+        Ok((AcceptedCaller { guest, permit: place, claim, pass, token }, corr)) => {
             let mut welcome = handshake::welcome(&ctx.config, &ctx.shared.view.load(), &guest);
-            let is_job = AttemptId::of(&pass).is_some();
+            let is_job = AttemptId::from_pass(&pass).is_some();
             if is_job {
                 // No other node accepts the job token, so the client must not try other nodes.
                 (welcome.leader, welcome.nodes) = (None, Vec::new());
@@ -342,7 +342,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
                 Entry::Client if is_job || is_built_in_worker(&pass) => None,
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
                 Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => {
-                    ctx.shared.auth.peer_ended(&caller)
+                    ctx.shared.auth.peer_revocation(&caller)
                 }
             };
             Ok(Greeted { frames, guest, place, claim, pass, ended })
@@ -363,7 +363,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
 
 struct AcceptedCaller {
     guest: Guest,
-    place: Option<Place>,
+    permit: Option<Place>,
     claim: Option<Arc<str>>,
     pass: Arc<Pass>,
     token: Option<Secret>,
@@ -372,7 +372,7 @@ struct AcceptedCaller {
 /// Returns whether to close the connection instead of sending a temporary rejection. Released
 /// versions of `raftq.py` retry after a disconnect, but give up if every node returns
 /// `UNAVAILABLE`.
-fn must_hang_up(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
+fn must_close_silently(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
     reject.code == Code::Unavailable
         && login::has_own_log(ctx)
         && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
@@ -382,7 +382,7 @@ fn is_built_in_worker(pass: &Pass) -> bool {
     pass.role == access::Role::Worker && pass.token.is_some_and(|id| id.node().is_some())
 }
 
-async fn judge(
+async fn admit_caller(
     ctx: &Ctx,
     frame: &Frame,
     caller: &Caller,
@@ -414,12 +414,12 @@ async fn judge(
     let claim = hello.peer.as_ref().map_or(Ok(None), |peer| ctx.copies.claim(peer))?;
     discovery::caller(ctx, &hello);
     if !reserved || guest.entry != Entry::Client {
-        return Ok(AcceptedCaller { guest, place: None, claim, pass, token });
+        return Ok(AcceptedCaller { guest, permit: None, claim, pass, token });
     }
     if guest.agent.starts_with(WORKER_AGENT)
         && let Some(place) = ctx.workers.take()
     {
-        return Ok(AcceptedCaller { guest, place: Some(place), claim, pass, token });
+        return Ok(AcceptedCaller { guest, permit: Some(place), claim, pass, token });
     }
     Err(Reject::new(Code::ResourceExhausted, FULL))
 }
@@ -430,7 +430,7 @@ pub async fn next(frames: &mut Frames) -> Result<Frame, FrameError> {
 }
 
 /// Like [`next`], but cheaper. The restriction of [`poll_next`] applies.
-pub(super) async fn next_on_link(frames: &mut Frames) -> Result<Frame, FrameError> {
+pub(super) async fn next_link_frame(frames: &mut Frames) -> Result<Frame, FrameError> {
     let frame = poll_fn(|cx| poll_next(frames, cx)).await?;
     frame.ok_or_else(|| FrameError::Io(io::ErrorKind::UnexpectedEof.into()))
 }
@@ -481,40 +481,46 @@ pub struct Called {
 /// Connects to another node and performs the handshake.
 pub async fn call(ctx: &Ctx, to: NodeId, addr: &str, role: Role) -> Result<Called, CallError> {
     // Snapshot data may stay unacknowledged while the receiver waits for its disk.
-    let unacked = if role == Role::Bulk { ctx.config.patience.bulk } else { PEER_UNACKED };
-    Ok(call_with(ctx, to, addr, hello(ctx, role, to), unacked).await?.0)
+    let unacked = if role == Role::Bulk { ctx.config.patience.bulk } else { PEER_ACK_TIMEOUT };
+    Ok(connect_with_hello(ctx, to, addr, hello_message(ctx, role, to), unacked).await?.0)
 }
 
 /// Opens the main link, and also returns the highest level that the other node supports.
-pub(super) async fn call_raft(
+pub(super) async fn connect_raft_link(
     ctx: &Ctx,
     to: NodeId,
     addr: &str,
 ) -> Result<(Called, Level), CallError> {
-    call_with(ctx, to, addr, hello(ctx, Role::Raft, to), PEER_UNACKED).await
+    connect_with_hello(ctx, to, addr, hello_message(ctx, Role::Raft, to), PEER_ACK_TIMEOUT).await
 }
 
 /// Opens a control link, which is a bulk connection that starts with a condition.
-pub(super) async fn call_control(ctx: &Ctx, to: NodeId, addr: &str) -> Result<Called, CallError> {
-    Ok(call_with(ctx, to, addr, hello(ctx, Role::Bulk, to), PEER_UNACKED).await?.0)
+pub(super) async fn connect_control_link(
+    ctx: &Ctx,
+    to: NodeId,
+    addr: &str,
+) -> Result<Called, CallError> {
+    Ok(connect_with_hello(ctx, to, addr, hello_message(ctx, Role::Bulk, to), PEER_ACK_TIMEOUT)
+        .await?
+        .0)
 }
 
-fn hello(ctx: &Ctx, role: Role, to: NodeId) -> Hello {
+fn hello_message(ctx: &Ctx, role: Role, to: NodeId) -> Hello {
     handshake::hello(&ctx.config, &ctx.shared.view.load(), role, to)
 }
 
 /// Notifies another node that this node lacks memory or disk space for more jobs. An older node
 /// treats the notification as an interrupted snapshot offer.
 pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str, of: Scarce) -> Result<(), CallError> {
-    let mut hello = hello(ctx, Role::Bulk, to);
+    let mut hello = hello_message(ctx, Role::Bulk, to);
     if let Some(peer) = &mut hello.peer {
         peer.short_of_memory = of == Scarce::Memory;
         peer.short_of_disk = of == Scarce::Disk;
     }
-    call_with(ctx, to, addr, hello, PEER_UNACKED).await.map(drop)
+    connect_with_hello(ctx, to, addr, hello, PEER_ACK_TIMEOUT).await.map(drop)
 }
 
-async fn call_with(
+async fn connect_with_hello(
     ctx: &Ctx,
     to: NodeId,
     addr: &str,

@@ -32,7 +32,7 @@ pub(super) struct FirstByte {
 /// Tracks the connections that have been silent for at least [`TYPING_DELAY`].
 #[derive(Debug)]
 pub(super) struct SilentConnections {
-    places: Places,
+    permits: Places,
     /// Number of connections that found no free slot. When this number changes, the waiting
     /// connections time out.
     overflows: AtomicU64,
@@ -40,7 +40,7 @@ pub(super) struct SilentConnections {
 
 impl SilentConnections {
     pub(super) fn new() -> Self {
-        Self { places: Places::new(SILENT_KEPT_MAX), overflows: AtomicU64::new(0) }
+        Self { permits: Places::new(SILENT_KEPT_MAX), overflows: AtomicU64::new(0) }
     }
 
     /// Waits for the first byte. Returns `None` if the connection closes first. Fails with
@@ -57,7 +57,7 @@ impl SilentConnections {
             return Ok(byte?.map(|byte| FirstByte { byte, is_typed: false }));
         }
         let overflows = self.overflows.load(Ordering::Relaxed);
-        let place = self.places.take();
+        let place = self.permits.take();
         if place.is_none() {
             self.overflows.fetch_add(1, Ordering::Relaxed);
         }

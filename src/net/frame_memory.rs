@@ -20,13 +20,13 @@ pub struct GuardedCodec {
     codec: FrameCodec,
     /// Peers have no budget, because clients must not be able to block a peer's frames.
     budget: Option<Budget>,
-    hold: Option<Hold>,
+    reservation: Option<Hold>,
 }
 
 impl GuardedCodec {
     #[must_use]
     pub fn new(body_bytes_max: usize, budget: Budget) -> Self {
-        Self { codec: FrameCodec::new(body_bytes_max), budget: Some(budget), hold: None }
+        Self { codec: FrameCodec::new(body_bytes_max), budget: Some(budget), reservation: None }
     }
 
     /// Changes the limit, from the next frame on.
@@ -37,28 +37,32 @@ impl GuardedCodec {
     /// Exempts the connection from the budget. Call this for a node of the cluster.
     pub fn trust(&mut self) {
         self.budget = None;
-        self.hold = None;
+        self.reservation = None;
     }
 
     /// Moves the codec out, so that it can be used while the stream beside it is borrowed. The
     /// caller must put it back.
     pub(super) fn take(&mut self) -> Self {
-        Self { codec: self.codec.clone(), budget: self.budget.take(), hold: self.hold.take() }
+        Self {
+            codec: self.codec.clone(),
+            budget: self.budget.take(),
+            reservation: self.reservation.take(),
+        }
     }
 
     /// Charges a partial frame to the budget.
-    fn count(&mut self, bytes: usize) -> Result<(), FrameError> {
+    fn charge(&mut self, bytes: usize) -> Result<(), FrameError> {
         let Some(budget) = &self.budget else { return Ok(()) };
         if bytes <= PARTIAL_FREE_BYTES {
-            self.hold = None;
+            self.reservation = None;
             return Ok(());
         }
-        if self.hold.as_ref().is_some_and(|hold| hold.bytes() >= bytes) {
+        if self.reservation.as_ref().is_some_and(|hold| hold.bytes() >= bytes) {
             return Ok(());
         }
-        self.hold = None;
-        self.hold = budget.hold(bytes.next_multiple_of(PARTIAL_STEP_BYTES));
-        if self.hold.is_some() { Ok(()) } else { Err(budget_exceeded().into()) }
+        self.reservation = None;
+        self.reservation = budget.hold(bytes.next_multiple_of(PARTIAL_STEP_BYTES));
+        if self.reservation.is_some() { Ok(()) } else { Err(budget_exceeded().into()) }
     }
 }
 
@@ -88,7 +92,7 @@ impl Decoder for GuardedCodec {
         {
             *buffer = BytesMut::from(&**buffer);
         }
-        self.count(buffer.len())?;
+        self.charge(buffer.len())?;
         Ok(frame)
     }
 
@@ -110,7 +114,7 @@ mod tests {
     use super::*;
     use crate::wire::frame::BODY_BYTES_MAX;
 
-    fn half(bytes: usize) -> BytesMut {
+    fn partial_frame(bytes: usize) -> BytesMut {
         let mut codec = FrameCodec::new(BODY_BYTES_MAX);
         let mut whole = BytesMut::new();
         codec.encode(Frame::new(0x10, 1, vec![0; bytes].into()), &mut whole).unwrap();
@@ -123,8 +127,10 @@ mod tests {
         let budget = Budget::new(3 << 20);
         let mut codecs: Vec<GuardedCodec> =
             (0..4).map(|_| GuardedCodec::new(BODY_BYTES_MAX, budget.clone())).collect();
-        let taken: Vec<bool> =
-            codecs.iter_mut().map(|codec| codec.decode(&mut half(1 << 20)).is_ok()).collect();
+        let taken: Vec<bool> = codecs
+            .iter_mut()
+            .map(|codec| codec.decode(&mut partial_frame(1 << 20)).is_ok())
+            .collect();
         assert_eq!(taken, [true, true, true, false]);
         drop(codecs);
         assert_eq!(budget.held(), 0);
@@ -145,9 +151,9 @@ mod tests {
     fn small_half_frames_and_peers_are_not_counted() {
         let budget = Budget::new(0);
         let mut codec = GuardedCodec::new(BODY_BYTES_MAX, budget);
-        assert!(codec.decode(&mut half(60_000)).is_ok());
-        assert!(codec.decode(&mut half(1 << 20)).is_err_and(|error| is_crowded(&error)));
+        assert!(codec.decode(&mut partial_frame(60_000)).is_ok());
+        assert!(codec.decode(&mut partial_frame(1 << 20)).is_err_and(|error| is_crowded(&error)));
         codec.trust();
-        assert!(codec.decode(&mut half(1 << 20)).is_ok());
+        assert!(codec.decode(&mut partial_frame(1 << 20)).is_ok());
     }
 }

@@ -19,7 +19,7 @@ use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::output::full::{Chunk, FullOutput};
 use crate::wire::output::relay::{Found, OutputAnswer};
 use crate::wire::reads::Consistency;
-use crate::wire::rights::no_job;
+use crate::wire::rights::job_not_found;
 
 /// Enables reads of full output on a node.
 pub(crate) fn enable(ctx: &Ctx, source: Arc<dyn FullOutputs>) {
@@ -35,9 +35,11 @@ pub(super) async fn read(
     is_relayed: bool,
 ) -> Result<Reply, Refusal> {
     let found = replica_queries::queue(&ctx, Consistency::Linearizable, move |machine| {
-        let job =
-            machine.job(id).filter(|job| pass.is_for(&job.queue)).ok_or_else(|| no_job(id))?;
-        let (output, needs_worker) = from_state(machine, job, fence.or(job.fence()), from)?;
+        let job = machine
+            .job(id)
+            .filter(|job| pass.is_for(&job.queue))
+            .ok_or_else(|| job_not_found(id))?;
+        let (output, needs_worker) = read_from_state(machine, job, fence.or(job.fence()), from)?;
         // Another token may have taken the name of a worker that has left.
         let work = Class::untagged(job.class().work);
         let worker = output.worker.as_ref().and_then(|name| machine.worker(name));
@@ -52,7 +54,8 @@ pub(super) async fn read(
     let is_gone = !is_live && !output.running;
     // A node serves its files even if its worker is not registered.
     if !is_gone || worker.is_built_in() {
-        let read = from_worker(&ctx, output.clone(), (id, fence), &worker, is_relayed, is_command);
+        let read =
+            read_from_worker(&ctx, output.clone(), (id, fence), &worker, is_relayed, is_command);
         match read.await {
             Err(_) if is_gone => {}
             result => return result,
@@ -68,7 +71,7 @@ pub(super) async fn read(
 }
 
 /// Adds the bytes at `output.from`, or relays the request to the node that can read them.
-async fn from_worker(
+async fn read_from_worker(
     ctx: &Arc<Ctx>,
     mut output: FullOutput,
     (id, fence): (JobId, Fence),
@@ -90,7 +93,7 @@ async fn from_worker(
         let addr = nodes.iter().find(|(id, _)| Some(*id) == node && !is_relayed);
         let (_, addr) = addr.ok_or_else(|| unavailable(&"no node can reach it"))?;
         let request = Request::ReadFullOutput { id, fence: Some(fence), from, relayed: true };
-        return source.ask(addr, request).await.map_err(|why| unavailable(&why));
+        return source.request(addr, request).await.map_err(|why| unavailable(&why));
     }
     let chunk = match worker.is_built_in() {
         true => source.read((id, fence), from).await.map_err(|error| unavailable(&error))?,
@@ -114,7 +117,7 @@ async fn from_worker(
 
 /// Returns what the replicated state knows of an attempt's output, and whether only the worker has
 /// the bytes.
-fn from_state(
+fn read_from_state(
     machine: &Machine,
     job: &Job,
     fence: Option<Fence>,

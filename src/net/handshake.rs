@@ -38,7 +38,7 @@ pub enum Entry {
 /// wrong node.
 pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let meant = hello.peer.as_ref().filter(|peer| peer.expects == config.node);
-    let log = meant.map(|peer| holding(view, peer.node));
+    let log = meant.map(|peer| log_summary(view, peer.node));
     if let Some(gone) = meant.and_then(|peer| retirement(hello, peer, &view.configuration)) {
         let how = if gone.is_replaced { "replaced by another data directory" } else { "removed" };
         let text = format!(
@@ -47,7 +47,7 @@ pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Re
         );
         return Err(Reject {
             log: log.map(|log| Holding { retired: true, ..log }),
-            ..precondition(text)
+            ..precondition_error(text)
         });
     }
     check_hello(hello, config, view).map_err(|reject| Reject { log, ..reject })
@@ -65,19 +65,19 @@ fn retirement<'a>(
 }
 
 /// The other node's description of itself, from an incoming or outgoing connection.
-struct Other {
+struct RemoteNode {
     node: NodeId,
     dir: DirId,
     cluster: ClusterId,
     log: Option<Holding>,
 }
 
-impl Other {
+impl RemoteNode {
     /// Returns whether the other node is known to belong to this cluster. A matching cluster id
     /// proves this. So does a record of one node's directory in the other node's log. The other
     /// node need not be a known member, because it may have joined while this node was down. Raft
     /// decides whose votes count.
-    fn is_of_cluster(&self, config: &NetConfig, known: &Configuration) -> bool {
+    fn is_in_cluster(&self, config: &NetConfig, known: &Configuration) -> bool {
         (!self.cluster.is_unknown() && self.cluster == known.cluster)
             || known.member(self.node).is_some_and(|member| member.dir == Some(self.dir))
             || self.log.is_some_and(|log| log.recorded == Some(config.dir))
@@ -86,7 +86,7 @@ impl Other {
 
 fn check_hello(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let version = hello.version().ok_or_else(|| {
-        precondition(format!(
+        precondition_error(format!(
             "this node speaks protocol version {VERSION}, but the caller speaks {} to {}: \
              upgrade whichever is older",
             hello.version_min, hello.version_max
@@ -95,7 +95,7 @@ fn check_hello(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, 
     let cluster = view.configuration.cluster;
     if !hello.cluster.is_unknown() && !cluster.is_unknown() && hello.cluster != cluster {
         let (me, other) = (config.node, hello.cluster);
-        return Err(precondition(match &hello.peer {
+        return Err(precondition_error(match &hello.peer {
             None => format!(
                 "node {me} belongs to cluster {cluster}, but the client expects cluster {other}: \
                  check its --addrs"
@@ -133,7 +133,7 @@ fn check_hello(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, 
     Ok(Guest { version, entry, agent })
 }
 
-fn precondition(message: String) -> Reject {
+fn precondition_error(message: String) -> Reject {
     Reject::new(Code::FailedPrecondition, message)
 }
 
@@ -145,28 +145,29 @@ fn check_peer(
 ) -> Result<(), Reject> {
     let me = config.node;
     if peer.expects != me {
-        return Err(precondition(format!(
+        return Err(precondition_error(format!(
             "this is node {me}, but node {} is trying to reach node {}: an address in its --peers \
              is wrong",
             peer.node, peer.expects
         )));
     }
     if peer.node == me {
-        return Err(precondition(format!(
+        return Err(precondition_error(format!(
             "the caller and this node are both node {me}: two nodes were started with --id {me}"
         )));
     }
     check_level(peer.node, peer.level_max, known)?;
-    let other = Other { node: peer.node, dir: peer.dir, cluster: hello.cluster, log: hello.log };
-    if other.is_of_cluster(config, known) {
+    let other =
+        RemoteNode { node: peer.node, dir: peer.dir, cluster: hello.cluster, log: hello.log };
+    if other.is_in_cluster(config, known) {
         return Ok(());
     }
     // After bootstrap, this error is more useful than the error about mismatched peer lists.
     if !known.cluster.is_unknown() {
-        check_founder(peer.node, peer.dir, config, known)?;
+        check_bootstrap_peer(peer.node, peer.dir, config, known)?;
     }
     if peer.peers_crc != config.peers_crc {
-        return Err(precondition(format!(
+        return Err(precondition_error(format!(
             "the peer lists differ: node {me} has {} (checksum {:08x}), node {} has a list with \
              checksum {:08x}; start every node with the same --peers, or add a new node with \
              --join ADDR",
@@ -176,7 +177,7 @@ fn check_peer(
             peer.peers_crc
         )));
     }
-    check_founder(peer.node, peer.dir, config, known)
+    check_bootstrap_peer(peer.node, peer.dir, config, known)
 }
 
 /// Checks that a node's binary supports the cluster's level. Otherwise its state would diverge.
@@ -185,7 +186,7 @@ fn check_level(node: NodeId, level_max: Level, known: &Configuration) -> Result<
     if level_max >= level {
         return Ok(());
     }
-    Err(precondition(format!(
+    Err(precondition_error(format!(
         "node {node} runs an older raftq, which supports up to level {level_max}, but the \
          cluster has level {level}: upgrade the node to the same version as the other nodes. The \
          level cannot be lowered"
@@ -194,7 +195,7 @@ fn check_level(node: NodeId, level_max: Level, known: &Configuration) -> Result<
 
 /// Checks a node that is not known to belong to this cluster. The node may be an initial member
 /// whose directory is not recorded yet.
-fn check_founder(
+fn check_bootstrap_peer(
     node: NodeId,
     dir: DirId,
     config: &NetConfig,
@@ -202,14 +203,14 @@ fn check_founder(
 ) -> Result<(), Reject> {
     let member = known.member(node);
     if member.is_none() && (config.seed(node).is_none() || !known.voters.is_empty()) {
-        return Err(precondition(format!(
+        return Err(precondition_error(format!(
             "node {node} is not a member of this cluster, whose nodes are {}; to add it, start it \
              with --join ADDR",
             NodeId::list(known.members().map(|member| member.id))
         )));
     }
     match member.and_then(|member| member.dir) {
-        Some(recorded) if recorded != dir => Err(precondition(format!(
+        Some(recorded) if recorded != dir => Err(precondition_error(format!(
             "node {node} has data directory {dir}, but the cluster recorded {recorded}. Its \
              directory was emptied or replaced, so it has forgotten its votes and cannot vote. \
              Start it with its original directory, or add --join ADDR --replace"
@@ -247,15 +248,15 @@ pub fn check_welcome(
     let known = &view.configuration;
     check_level(expected, welcome.level_max, known).map_err(|no| no.message)?;
     let other =
-        Other { node: expected, dir: welcome.dir, cluster: welcome.cluster, log: welcome.log };
-    if other.is_of_cluster(config, known) {
+        RemoteNode { node: expected, dir: welcome.dir, cluster: welcome.cluster, log: welcome.log };
+    if other.is_in_cluster(config, known) {
         return Ok(());
     }
-    check_founder(expected, welcome.dir, config, known).map_err(|no| no.message)
+    check_bootstrap_peer(expected, welcome.dir, config, known).map_err(|no| no.message)
 }
 
 /// Describes this node's log to another node.
-fn holding(view: &View, to: NodeId) -> Holding {
+fn log_summary(view: &View, to: NodeId) -> Holding {
     Holding {
         cluster: view.configuration.cluster,
         last_index: view.last_index,
@@ -285,7 +286,7 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
             addr: config.seed(config.node).cloned(),
             dialled: None,
         }),
-        log: Some(holding(view, expects)),
+        log: Some(log_summary(view, expects)),
         token: None,
     }
 }
@@ -295,7 +296,7 @@ pub fn welcome(config: &NetConfig, view: &View, guest: &Guest) -> Welcome {
     let log = match guest.entry {
         Entry::Client => None,
         Entry::Raft { node, .. } | Entry::Bulk { node, .. } | Entry::Short { node, .. } => {
-            Some(holding(view, node))
+            Some(log_summary(view, node))
         }
     };
     Welcome {
@@ -385,7 +386,7 @@ mod tests {
         hello
     }
 
-    fn refusal(hello: &Hello, view: &View) -> String {
+    fn rejection(hello: &Hello, view: &View) -> String {
         check(hello, &config(), view).expect_err("must be refused").message
     }
 
@@ -406,17 +407,18 @@ mod tests {
             hello
         };
         assert!(
-            refusal(&peer(|p| p.expects = NodeId(3)), &plain).contains("is trying to reach node 3")
+            rejection(&peer(|p| p.expects = NodeId(3)), &plain)
+                .contains("is trying to reach node 3")
         );
-        assert!(refusal(&peer(|p| p.node = NodeId(1)), &plain).contains("--id 1"));
-        assert!(refusal(&peer(|p| p.node = NodeId(9)), &plain).contains("not a member"));
-        let differs = refusal(&peer(|p| p.peers_crc = 0xAB), &plain);
+        assert!(rejection(&peer(|p| p.node = NodeId(1)), &plain).contains("--id 1"));
+        assert!(rejection(&peer(|p| p.node = NodeId(9)), &plain).contains("not a member"));
+        let differs = rejection(&peer(|p| p.peers_crc = 0xAB), &plain);
         assert!(
             differs.contains("1=a:1,2=b:2")
                 && differs.contains("00000007")
                 && differs.contains("000000ab")
         );
-        let forgot = refusal(&from_node_2(), &view(ClusterId::default(), Some(DirId([8; 16]))));
+        let forgot = rejection(&from_node_2(), &view(ClusterId::default(), Some(DirId([8; 16]))));
         assert!(forgot.contains("forgotten its votes"), "{forgot}");
     }
 
@@ -428,7 +430,7 @@ mod tests {
         let mut hello = from_node_2();
         assert!(check(&hello, &config(), &risen).is_ok());
         hello.peer.as_mut().expect("it is a node's").level_max = Level::FIRST;
-        let error_text = refusal(&hello, &risen);
+        let error_text = rejection(&hello, &risen);
         assert!(
             error_text.contains("node 2 runs an older raftq") && error_text.contains("level 2"),
             "{error_text}"
@@ -452,14 +454,14 @@ mod tests {
         hello.cluster = ClusterId([5; 16]);
         assert!(check(&hello, &config(), &view(ClusterId::default(), None)).is_ok());
         assert!(check(&hello, &config(), &view(ClusterId([5; 16]), None)).is_ok());
-        assert!(refusal(&hello, &view(ClusterId([6; 16]), None)).contains("belongs to cluster"));
+        assert!(rejection(&hello, &view(ClusterId([6; 16]), None)).contains("belongs to cluster"));
     }
 
     #[test]
     fn versions_without_overlap_are_refused() {
         let mut hello = from_node_2();
         (hello.version_min, hello.version_max) = (VERSION + 1, VERSION + 2);
-        assert!(refusal(&hello, &view(ClusterId::default(), None)).contains("upgrade"));
+        assert!(rejection(&hello, &view(ClusterId::default(), None)).contains("upgrade"));
         (hello.version_min, hello.version_max) = (0, VERSION + 9);
         let guest = check(&hello, &config(), &view(ClusterId::default(), None));
         assert_eq!(guest.map(|guest| guest.version), Ok(VERSION));
@@ -469,7 +471,7 @@ mod tests {
     fn node_without_its_part_of_the_hello_is_refused() {
         let mut hello = from_node_2();
         hello.peer = None;
-        assert!(refusal(&hello, &view(ClusterId::default(), None)).contains("its node id"));
+        assert!(rejection(&hello, &view(ClusterId::default(), None)).contains("its node id"));
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub const SUBMITS_SHARED_BYTES_MAX: usize = 1 << 20;
 /// A turn uses the fast path only if it has at most this many responses. For a single response, a
 /// direct write is cheaper than waking the session. Above this limit, direct writes would delay the
 /// next turn, and most connections have several responses. The sessions then write the responses.
-const ANSWERS_DIRECT_MAX: usize = 64;
+const DIRECT_RESPONSES_MAX: usize = 64;
 
 /// The destination of a response. Responding never blocks: the channel is unbounded, and the
 /// session limits its outstanding requests instead. If the session is gone, the response is
@@ -107,7 +107,7 @@ pub struct Back {
 
 impl Back {
     /// Returns paths that lead to no session.
-    pub(crate) fn closed() -> Self {
+    pub(crate) fn disconnected() -> Self {
         Self { session: channel::bounded(1).0, direct: None }
     }
 }
@@ -166,7 +166,7 @@ impl ReplyTo {
     /// Delivers the responses of one turn. A small number of responses takes the fast path.
     pub fn answer_all(mut answers: Vec<(Self, Answer)>) {
         answers.iter_mut().for_each(|(to, _)| to.release());
-        let are_few = answers.len() <= ANSWERS_DIRECT_MAX;
+        let are_few = answers.len() <= DIRECT_RESPONSES_MAX;
         let mut answers = answers.into_iter();
         while let Some((first, _)) = answers.as_slice().first() {
             let back = &first.back;
@@ -279,7 +279,7 @@ pub enum Calls {
 /// lanes. At least one side therefore sees the other's write, and no wakeup is lost.
 #[derive(Clone, Debug)]
 struct Notifier {
-    ring: Sender<()>,
+    signal: Sender<()>,
     calls: Arc<AtomicU8>,
     /// Unparks the Raft thread.
     waker: Arc<OnceLock<Waker>>,
@@ -299,12 +299,12 @@ impl Notifier {
             }
         };
         if should_wake {
-            self.ring();
+            self.signal();
         }
     }
 
-    fn ring(&self) {
-        if self.ring.try_send(()).is_err() {
+    fn signal(&self) {
+        if self.signal.try_send(()).is_err() {
             log::trace!("a wakeup of the Raft thread is already pending");
         }
         self.wake();
@@ -396,7 +396,7 @@ impl Outlets {
 
     /// Wakes the Raft thread for work that is not queued in a lane.
     pub fn ring(&self) {
-        self.notifier.ring();
+        self.notifier.signal();
     }
 }
 
@@ -409,9 +409,9 @@ pub fn lanes() -> (Inbox, Outlets) {
     let (peers, peers_out) = bounded(PEER_MESSAGES_MAX);
     let (events, events_out) = bounded(PEER_MESSAGES_MAX);
     let (conditions, conditions_out) = bounded(CONDITIONS_MAX);
-    let (ring, rung) = bounded(1);
+    let (signal, rung) = bounded(1);
     let calls = Arc::new(AtomicU8::new(Calls::All as u8));
-    let notifier = Notifier { ring, calls, waker: Arc::default() };
+    let notifier = Notifier { signal, calls, waker: Arc::default() };
     (
         Inbox {
             proposals,
@@ -493,13 +493,13 @@ impl Inbox {
     }
 
     /// Enqueues a peer's condition for the next turn, or drops it if the Raft thread has stalled.
-    pub(super) fn condition(&self, from: NodeId, dir: DirId, condition: Condition) {
+    pub(super) fn send_condition(&self, from: NodeId, dir: DirId, condition: Condition) {
         let _is_full = self.conditions.try_send((from, dir, condition)).is_err();
     }
 
     /// Asks the Raft thread for a report of this node's condition, which opens the control link
     /// beside a main link that has just connected.
-    pub(super) fn note_new_link(&self) {
+    pub(super) fn mark_new_link(&self) {
         self.has_new_link.store(true, Ordering::Release);
         self.notifier.wake();
     }

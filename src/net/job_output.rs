@@ -24,28 +24,28 @@ use crate::wire::rights;
 
 /// Longest pause between checks whether an assigned command has started on this node. The pause
 /// starts at one tick and doubles.
-const BEGIN_STEP_MAX: Duration = Duration::from_millis(100);
+const START_POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// How long the leader waits for a worker to start polling, as it does after an election.
-const WORKER_ARRIVAL: Duration = Duration::from_millis(500);
+const WORKER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A waiting reader checks this often whether an external worker has started to serve output.
-const WORKER_RECHECK: Duration = Duration::from_secs(1);
+const WORKER_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Approximate maximum size of one response. The built-in worker returns at most this many bytes
 /// per read.
 pub const PIECE_BYTES: usize = 64 << 10;
 
 /// Where a job's output is.
-enum Place {
+enum OutputLocation {
     Ended,
-    Waits,
+    Pending,
     /// This node runs it.
-    Here(Fence),
+    Local(Fence),
     /// The job is running on the node at this address.
     Remote(String),
     /// The job is running on an external worker.
-    Own,
+    External,
 }
 
 /// The result of reading from an external worker.
@@ -72,10 +72,10 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
     }
     let draining = ctx.stop.draining();
     let reading = Box::pin(async {
-        let reading = Reading::new(&ctx, &pass, asked);
+        let reading = PendingRead::new(&ctx, &pass, asked);
         if pass.is_bound() {
             // `run` may read from the worker without looking up the job and its queue.
-            reading.job().await?;
+            reading.fetch_job().await?;
         }
         reading.run().await
     });
@@ -94,7 +94,7 @@ pub(super) async fn read_at_leader(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOu
     if let Reply::Output(output) = &reply
         && let Some(addr) = &output.addr
         && let Some(source) = ctx.lanes.output_relay().full_outputs()
-        && let Ok(relayed) = source.ask(addr, Request::ReadOutput(request)).await
+        && let Ok(relayed) = source.request(addr, Request::ReadOutput(request)).await
     {
         return relayed;
     }
@@ -104,46 +104,46 @@ pub(super) async fn read_at_leader(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOu
 /// Passes a read to the leader, which sees only this node's rights. The caller's are checked here.
 pub(super) async fn forward_read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
     if pass.is_bound()
-        && let Err(refusal) = Reading::new(&ctx, &pass, asked.clone()).job().await
+        && let Err(refusal) = PendingRead::new(&ctx, &pass, asked.clone()).fetch_job().await
     {
         return Reply::Refused(refusal);
     }
-    forward::to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
+    forward::forward_to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
 }
 
 /// A request in progress.
-struct Reading<'a> {
+struct PendingRead<'a> {
     ctx: &'a Ctx,
     pass: &'a Pass,
-    asked: ReadOutput,
+    request: ReadOutput,
     /// The deadline on the node's clock.
     deadline_ms: u64,
 }
 
-impl<'a> Reading<'a> {
-    fn new(ctx: &'a Ctx, pass: &'a Pass, asked: ReadOutput) -> Self {
+impl<'a> PendingRead<'a> {
+    fn new(ctx: &'a Ctx, pass: &'a Pass, request: ReadOutput) -> Self {
         let now_ms = (ctx.shared.clock)().0.saturating_mul(TICK_MS);
-        Self { ctx, pass, deadline_ms: now_ms.saturating_add(asked.wait_ms), asked }
+        Self { ctx, pass, deadline_ms: now_ms.saturating_add(request.wait_ms), request }
     }
 
-    fn left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         let now_ms = (self.ctx.shared.clock)().0.saturating_mul(TICK_MS);
         Duration::from_millis(self.deadline_ms.saturating_sub(now_ms))
     }
 
     async fn run(self) -> Result<Output, Refusal> {
         // The node that runs the attempt can continue a read without a leader.
-        if let Some(fence) = self.asked.fence.filter(|_| !self.asked.over)
-            && let Some(output) = self.read_local(fence, self.asked.from).await?
+        if let Some(fence) = self.request.fence.filter(|_| !self.request.over)
+            && let Some(output) = self.read_local(fence, self.request.from).await?
         {
             return Ok(output);
         }
         let (mut step, mut has_log) = (Duration::from_millis(TICK_MS), false);
         loop {
-            let (job, index) = self.job().await?;
-            let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
-            let is_read = is_asked && self.asked.over;
-            let place = self.place(&job);
+            let (job, index) = self.fetch_job().await?;
+            let is_asked = job.fence.is_some() && job.fence == self.request.fence;
+            let is_read = is_asked && self.request.over;
+            let place = self.locate(&job);
             let relayed = match self.relay(&job, &place).await? {
                 Relayed::Output(output) => return Ok(output),
                 Relayed::LogEnded => {
@@ -154,99 +154,104 @@ impl<'a> Reading<'a> {
             };
             // A reader that has seen live output must not be told that there is none.
             let is_live = matches!(relayed, Relayed::NotRunning)
-                || is_asked && (self.asked.from > 0 || self.asked.over);
-            let mut pause = self.left();
+                || is_asked && (self.request.from > 0 || self.request.over);
+            let mut pause = self.time_left();
             match &place {
-                Place::Ended if has_log && is_asked => return Ok(self.result(&job)),
-                Place::Ended => return Ok(self.kept(&job)),
-                Place::Remote(_) if is_read => {}
-                Place::Remote(_) => return Ok(Self::shown(&job, &place)),
-                Place::Own if is_read => {}
-                Place::Own if matches!(relayed, Relayed::NotRunning) => {
+                OutputLocation::Ended if has_log && is_asked => return Ok(self.result_output(&job)),
+                OutputLocation::Ended => return Ok(self.stored_output(&job)),
+                OutputLocation::Remote(_) if is_read => {}
+                OutputLocation::Remote(_) => return Ok(Self::unfinished_output(&job, &place)),
+                OutputLocation::External if is_read => {}
+                OutputLocation::External if matches!(relayed, Relayed::NotRunning) => {
                     pause = pause.min(step);
-                    step = (step * 2).min(WORKER_RECHECK);
+                    step = (step * 2).min(WORKER_RECHECK_INTERVAL);
                 }
-                Place::Own if !is_asked => return Ok(Self::shown(&job, &place)),
-                Place::Own => pause = pause.min(WORKER_RECHECK),
-                Place::Here(fence) if !is_read => {
-                    let from = if is_asked { self.asked.from } else { 0 };
+                OutputLocation::External if !is_asked => {
+                    return Ok(Self::unfinished_output(&job, &place));
+                }
+                OutputLocation::External => pause = pause.min(WORKER_RECHECK_INTERVAL),
+                OutputLocation::Local(fence) if !is_read => {
+                    let from = if is_asked { self.request.from } else { 0 };
                     if let Some(output) = self.read_local(*fence, from).await? {
                         return Ok(output);
                     }
                     // The command is about to start, or its result is not committed yet.
                     pause = pause.min(step);
-                    step = (step * 2).min(BEGIN_STEP_MAX);
+                    step = (step * 2).min(START_POLL_INTERVAL_MAX);
                 }
-                Place::Here(_) | Place::Waits => {}
+                OutputLocation::Local(_) | OutputLocation::Pending => {}
             }
-            if matches!(place, Place::Waits)
-                && self.asked.fence.is_none()
-                && self.asked.wait_ms == 0
+            if matches!(place, OutputLocation::Pending)
+                && self.request.fence.is_none()
+                && self.request.wait_ms == 0
             {
                 // The job may be waiting for a retry, and then has its failed attempt's output.
                 let (bytes, cut) = (job.output.clone(), job.output_cut);
-                return Ok(Output { bytes, cut, ..Self::shown(&job, &place) });
+                return Ok(Output { bytes, cut, ..Self::unfinished_output(&job, &place) });
             }
             if pause.is_zero() {
                 // There is no new output, so the reader keeps its position.
                 let (from, over) =
-                    if is_asked { (self.asked.from, self.asked.over) } else { (0, false) };
-                let mut output = Output { from, over, ..Self::shown(&job, &place) };
+                    if is_asked { (self.request.from, self.request.over) } else { (0, false) };
+                let mut output = Output { from, over, ..Self::unfinished_output(&job, &place) };
                 if is_live && output.source == Source::Later {
                     output.source = Source::Live;
                 }
                 return Ok(output);
             }
-            self.change(index, pause).await?;
+            self.wait_for_change(index, pause).await?;
         }
     }
 
     /// Reads from the built-in worker. Returns `None` if the worker is not running this attempt.
     async fn read_local(&self, fence: Fence, from: u64) -> Result<Option<Output>, Refusal> {
         let Some(outputs) = &self.ctx.shared.outputs else { return Ok(None) };
-        let look = |wait| outputs.look(self.asked.id, fence, from, wait);
-        let mut printed = look(self.left()).await;
+        let look = |wait| outputs.look(self.request.id, fence, from, wait);
+        let mut printed = look(self.time_left()).await;
         if printed == Printed::Nothing {
             printed = look(Duration::ZERO).await;
         }
-        Self::live(printed, fence, WorkerId::built_in(self.ctx.config.node))
+        Self::live_output(printed, fence, WorkerId::built_in(self.ctx.config.node))
     }
 
     /// Reads from the external worker of the job's latest attempt. After the attempt has ended, the
     /// worker still has the end of the output for an existing reader.
-    async fn relay(&self, job: &JobView, place: &Place) -> Result<Relayed, Refusal> {
+    async fn relay(&self, job: &JobView, place: &OutputLocation) -> Result<Relayed, Refusal> {
         let worker = job.worker.as_ref().filter(|worker| !worker.is_built_in());
         let (Some(worker), Some(fence)) = (worker, job.fence) else {
             return Ok(Relayed::Unavailable);
         };
-        let (is_running, is_asked) = (matches!(place, Place::Own), self.asked.fence == Some(fence));
-        if is_asked && self.asked.over || !is_asked && !is_running {
+        let (is_running, is_asked) =
+            (matches!(place, OutputLocation::External), self.request.fence == Some(fence));
+        if is_asked && self.request.over || !is_asked && !is_running {
             return Ok(Relayed::Unavailable);
         }
         if !self.ctx.shared.view.load().leads {
-            return self.ask_leader().await;
+            return self.relay_to_leader().await;
         }
         let relay = self.ctx.lanes.output_relay();
         // A payload worker need not serve output at all, so only a waiting reader waits for it.
-        if is_running && (self.asked.wait_ms > 0 || matches!(job.body, Some(Body::Command(_)))) {
-            relay.wait_for(worker, WORKER_ARRIVAL).await;
+        if is_running && (self.request.wait_ms > 0 || matches!(job.body, Some(Body::Command(_)))) {
+            relay.wait_for_poller(worker, WORKER_POLL_TIMEOUT).await;
         }
-        let from = if is_asked { self.asked.from } else { 0 };
-        let Some(printed) = relay.read(worker, (job.id, fence), from, self.left()).await else {
+        let from = if is_asked { self.request.from } else { 0 };
+        let Some(printed) = relay.read(worker, (job.id, fence), from, self.time_left()).await
+        else {
             return Ok(Relayed::Unavailable);
         };
         if printed == Printed::Nothing {
             return Ok(Relayed::LogEnded);
         }
-        Ok(Self::live(printed, fence, worker.clone())?.map_or(Relayed::NotRunning, Relayed::Output))
+        Ok(Self::live_output(printed, fence, worker.clone())?
+            .map_or(Relayed::NotRunning, Relayed::Output))
     }
 
     /// Passes the request to the leader. This node has already checked the caller's access.
-    async fn ask_leader(&self) -> Result<Relayed, Refusal> {
-        let wait_ms = u64::try_from(self.left().as_millis()).unwrap_or(u64::MAX);
-        let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.asked });
+    async fn relay_to_leader(&self) -> Result<Relayed, Refusal> {
+        let wait_ms = u64::try_from(self.time_left().as_millis()).unwrap_or(u64::MAX);
+        let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.request });
         #[expect(clippy::wildcard_enum_match_arm, reason = "the leader may be changing")]
-        match forward::to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
+        match forward::forward_to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
             Reply::Output(output) => Ok(Relayed::Output(*output)),
             Reply::Refused(refusal) if refusal.code == Code::ResourceExhausted => Err(refusal),
             _ => Ok(Relayed::Unavailable),
@@ -254,7 +259,11 @@ impl<'a> Reading<'a> {
     }
 
     /// Converts what a worker has read. Returns `None` if the worker is not running the attempt.
-    fn live(printed: Printed, fence: Fence, worker: WorkerId) -> Result<Option<Output>, Refusal> {
+    fn live_output(
+        printed: Printed,
+        fence: Fence,
+        worker: WorkerId,
+    ) -> Result<Option<Output>, Refusal> {
         let (attempt, from, bytes, over) = match printed {
             Printed::Bytes { attempt, from, bytes, over } => (attempt, from, bytes, over),
             Printed::Nothing | Printed::Unknown => return Ok(None),
@@ -277,12 +286,12 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns the job and the index at which it was read, if the caller may see the job.
-    async fn job(&self) -> Result<(JobView, Index), Refusal> {
-        let read = Box::new(Request::GetJob { id: self.asked.id });
+    async fn fetch_job(&self) -> Result<(JobView, Index), Refusal> {
+        let read = Box::new(Request::GetJob { id: self.request.id });
         let request = Request::ReadAt { consistency: Consistency::Linearizable, read };
         match told_index(replica_queries::reply(self.ctx, request, Duration::ZERO).await?) {
             (Reply::Job(job), _) if self.pass.is_bound() && !self.pass.is_for(&job.queue) => {
-                Err(rights::no_job(job.id))
+                Err(rights::job_not_found(job.id))
             }
             (Reply::Job(job), Some(index)) => Ok((*job, index)),
             _ => Err(Refusal::internal("unexpected response from the Raft thread")),
@@ -290,10 +299,10 @@ impl<'a> Reading<'a> {
     }
 
     /// Waits up to `wait` for the job to change after `index`.
-    async fn change(&self, index: Index, wait: Duration) -> Result<(), Refusal> {
+    async fn wait_for_change(&self, index: Index, wait: Duration) -> Result<(), Refusal> {
         let watch = Watch {
             after: Some(Position::before(index.next())),
-            job: Some(self.asked.id),
+            job: Some(self.request.id),
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
             no_progress: true,
             ..Watch::default()
@@ -301,37 +310,41 @@ impl<'a> Reading<'a> {
         match replica_queries::reply(self.ctx, Request::Watch(watch), wait).await {
             Err(refusal) if refusal.is_retryable() => return Err(refusal),
             // The changes were evicted from memory, so the job may have changed.
-            Err(_) => sleep(BEGIN_STEP_MAX.min(wait)).await,
+            Err(_) => sleep(START_POLL_INTERVAL_MAX.min(wait)).await,
             Ok(_) => {}
         }
         Ok(())
     }
 
-    fn place(&self, job: &JobView) -> Place {
+    fn locate(&self, job: &JobView) -> OutputLocation {
         let (Status::Running, Some(fence), Some(worker)) = (job.status, job.fence, &job.worker)
         else {
-            return if job.status.is_final() { Place::Ended } else { Place::Waits };
+            return if job.status.is_final() {
+                OutputLocation::Ended
+            } else {
+                OutputLocation::Pending
+            };
         };
         if !matches!(job.body, Some(Body::Command(_))) {
-            return Place::Own;
+            return OutputLocation::External;
         }
         let view = self.ctx.shared.view.load();
         let runs_it = |id| WorkerId::built_in(id) == *worker;
         let node = view.configuration.members().find(|member| runs_it(member.id));
         match node {
-            Some(node) if node.id == view.node => Place::Here(fence),
-            Some(node) => Place::Remote(node.addr.to_owned()),
-            None => Place::Own,
+            Some(node) if node.id == view.node => OutputLocation::Local(fence),
+            Some(node) => OutputLocation::Remote(node.addr.to_owned()),
+            None => OutputLocation::External,
         }
     }
 
     /// Describes where the output of an unfinished job is.
-    fn shown(job: &JobView, place: &Place) -> Output {
+    fn unfinished_output(job: &JobView, place: &OutputLocation) -> Output {
         let (source, addr) = match place {
-            Place::Ended | Place::Waits => (Source::None, None),
-            Place::Here(_) => (Source::Live, None),
-            Place::Remote(addr) => (Source::Elsewhere, Some(addr.clone())),
-            Place::Own => (Source::Later, None),
+            OutputLocation::Ended | OutputLocation::Pending => (Source::None, None),
+            OutputLocation::Local(_) => (Source::Live, None),
+            OutputLocation::Remote(addr) => (Source::Elsewhere, Some(addr.clone())),
+            OutputLocation::External => (Source::Later, None),
         };
         Output {
             status: job.status,
@@ -348,30 +361,30 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns a finished job's result to a reader that has all of the handler's log.
-    fn result(&self, job: &JobView) -> Output {
-        let (from, bytes, cut) = (self.asked.from, job.stdout(), job.is_stdout_cut());
+    fn result_output(&self, job: &JobView) -> Output {
+        let (from, bytes, cut) = (self.request.from, job.stdout(), job.is_stdout_cut());
         Output {
             from,
             bytes,
             cut,
             source: Source::Kept,
             over: true,
-            ..Self::shown(job, &Place::Ended)
+            ..Self::unfinished_output(job, &OutputLocation::Ended)
         }
     }
 
     /// Returns the stored output of a finished job.
-    fn kept(&self, job: &JobView) -> Output {
+    fn stored_output(&self, job: &JobView) -> Output {
         let end = job.output.len() as u64;
-        let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
+        let is_asked = job.fence.is_some() && job.fence == self.request.fence;
         // A handler's live log is not a prefix of its stored output, so the offset is of no use.
         let is_handler = matches!(job.body, Some(Body::Payload(_))) && job.exit_code.is_none();
-        let cut = job.output_cut || is_handler && is_asked && self.asked.from > 0;
-        let from = match (is_asked, self.asked.over) {
+        let cut = job.output_cut || is_handler && is_asked && self.request.from > 0;
+        let from = match (is_asked, self.request.over) {
             (true, true) => end,
             // Truncated output has no known offset, so the next match arm returns all of the stored
             // output.
-            (true, false) if !cut => self.asked.from.min(end),
+            (true, false) if !cut => self.request.from.min(end),
             (true | false, _) => 0,
         };
         let start = usize::try_from(from).unwrap_or(usize::MAX).min(job.output.len());
@@ -381,7 +394,7 @@ impl<'a> Reading<'a> {
             source: Source::Kept,
             over: true,
             cut,
-            ..Self::shown(job, &Place::Ended)
+            ..Self::unfinished_output(job, &OutputLocation::Ended)
         }
     }
 }

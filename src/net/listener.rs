@@ -43,7 +43,7 @@ const ACCEPTS_PER_YIELD: u32 = 64;
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
     let silent = Arc::new(SilentConnections::new());
-    let mut arrivals = Arrivals::since(Epoch::current());
+    let mut arrivals = Arrivals::from_epoch(Epoch::current());
     for count in (1..=ACCEPTS_PER_YIELD).cycle() {
         if count == ACCEPTS_PER_YIELD {
             task::yield_now().await;
@@ -54,7 +54,7 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
         };
         match accepted {
             Ok((stream, _)) => {
-                admit(&ctx, stream, since, &silent, &alive);
+                spawn_connection(&ctx, stream, since, &silent, &alive);
             }
             Err(error) => {
                 ctx.metrics().accept_errors.raise();
@@ -69,7 +69,7 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
 }
 
 /// Spawns a task for a connection. Closes the connection instead if the node is full.
-fn admit(
+fn spawn_connection(
     ctx: &Arc<Ctx>,
     stream: TcpStream,
     since: Epoch,
@@ -104,7 +104,7 @@ async fn serve(
 ) {
     let is_reserved = place.ordinal > ctx.config.connections_max;
     let stream = Stream::from(stream);
-    let first = first_byte(ctx, &stream, since, silent, is_reserved).await;
+    let first = read_first_byte(ctx, &stream, since, silent, is_reserved).await;
     let Some((first, since)) = first else { return };
     match &ctx.shared.tls {
         Some(tls) if protocol_detection::opening(first.byte) == Opening::Tls => {
@@ -136,13 +136,15 @@ async fn serve_encrypted(
         }
     };
     let serving = async {
-        if let Some((first, since)) = first_byte(ctx, &stream, since, silent, is_reserved).await {
+        if let Some((first, since)) =
+            read_first_byte(ctx, &stream, since, silent, is_reserved).await
+        {
             dispatch(ctx, stream.clone(), first, since, is_reserved).await;
         }
     };
     let mut serving = pin!(serving.fuse());
     let why = futures::select_biased! {
-        why = tls.distrusted(&stream, version).fuse() => why,
+        why = tls.wait_until_distrusted(&stream, version).fuse() => why,
         () = serving => return,
     };
     let name = stream.proven().and_then(<[_]>::first).map_or("a caller", String::as_str);
@@ -166,18 +168,19 @@ async fn dispatch(
 ) {
     match protocol_detection::opening(first.byte) {
         // The futures are boxed, so that a silent connection does not reserve memory for a session.
-        Opening::Frames => Box::pin(frames(ctx, stream, since, is_reserved)).await,
+        Opening::Frames => Box::pin(serve_frames(ctx, stream, since, is_reserved)).await,
         Opening::Text => {
-            let serving = text_or_http(Arc::clone(ctx), stream, first, since, is_reserved).boxed();
+            let serving =
+                serve_text_or_http(Arc::clone(ctx), stream, first, since, is_reserved).boxed();
             if let Err(error) = HTTP.run(serving).await {
                 log::error!("closing a connection that cannot be served: {error}");
             }
         }
-        Opening::Tls | Opening::Noise => noise(ctx, first.byte),
+        Opening::Tls | Opening::Noise => log_unknown_protocol(ctx, first.byte),
     }
 }
 
-async fn text_or_http(
+async fn serve_text_or_http(
     ctx: Arc<Ctx>,
     stream: Stream,
     first: FirstByte,
@@ -185,21 +188,21 @@ async fn text_or_http(
     is_reserved: bool,
 ) {
     if !is_reserved {
-        text_session::serve_since(&ctx, stream, since, first.is_typed, false).await;
+        text_session::serve_from_epoch(&ctx, stream, since, first.is_typed, false).await;
     } else if let Some(_permit) = ctx.text_reserved.take() {
-        text_session::serve_since(&ctx, stream, since, false, true).await;
+        text_session::serve_from_epoch(&ctx, stream, since, false, true).await;
     } else {
         text_session::refuse(&ctx, stream, FULL, RESERVED_FIRST_BYTE).await;
     }
 }
 
-fn noise(ctx: &Ctx, first: u8) {
+fn log_unknown_protocol(ctx: &Ctx, first: u8) {
     ctx.metrics().connections_noise.raise();
     log::debug!("a connection started with the unknown byte {first:#04x}");
 }
 
 /// Returns `None` if the connection closes first, or is silent for too long.
-async fn first_byte(
+async fn read_first_byte(
     ctx: &Ctx,
     stream: &Stream,
     since: Epoch,
@@ -216,7 +219,7 @@ async fn first_byte(
             silent.first_byte(stream, patience).await
         }
     };
-    let (first, since) = Arrivals::since(since).wait(read).await;
+    let (first, since) = Arrivals::from_epoch(since).wait(read).await;
     match first {
         Ok(first) => return Some((first?, since)),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
@@ -228,7 +231,7 @@ async fn first_byte(
 }
 
 /// Performs the handshake, and serves the caller according to its role.
-async fn frames(ctx: &Arc<Ctx>, stream: Stream, since: Epoch, is_reserved: bool) {
+async fn serve_frames(ctx: &Arc<Ctx>, stream: Stream, since: Epoch, is_reserved: bool) {
     let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
     let handshake = {
         let ctx = Arc::clone(ctx);
@@ -247,20 +250,27 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, since: Epoch, is_reserved: bool)
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
     match guest.entry {
         Entry::Client => {
-            session::serve_since(Arc::clone(ctx), frames, since, &guest, pass, ended).await;
+            session::serve_from_epoch(Arc::clone(ctx), frames, since, &guest, pass, ended).await;
         }
-        Entry::Raft { node, dir } => until(ended, incoming::serve(ctx, frames, node, dir)).await,
+        Entry::Raft { node, dir } => {
+            serve_until_revoked(ended, incoming::serve(ctx, frames, node, dir)).await
+        }
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
                 log::debug!("cannot notify the Raft thread of the shortage on node {node}");
             }
         }
-        Entry::Bulk { node, dir } => until(ended, receiving::serve(ctx, frames, node, dir)).await,
+        Entry::Bulk { node, dir } => {
+            serve_until_revoked(ended, receiving::serve(ctx, frames, node, dir)).await
+        }
     }
 }
 
 /// Serves a peer until it is no longer admitted.
-async fn until(ended: Option<BoxFuture<'static, ()>>, serving: impl Future<Output = ()>) {
+async fn serve_until_revoked(
+    ended: Option<BoxFuture<'static, ()>>,
+    serving: impl Future<Output = ()>,
+) {
     let ended = ended.unwrap_or_else(|| std::future::pending().boxed());
     select(ended, pin!(serving)).await;
 }

@@ -56,13 +56,13 @@ impl LocalSocket {
         }
         let listener = tasks::block_on(UnixListener::bind(&path))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        tasks::spawn(serve(listener, reachable(node)));
+        tasks::spawn(serve(listener, connectable_addr(node)));
         Ok(Self { path })
     }
 }
 
 /// Replaces a wildcard listen address with the loopback address.
-pub(crate) fn reachable(node: SocketAddr) -> SocketAddr {
+pub(crate) fn connectable_addr(node: SocketAddr) -> SocketAddr {
     let ip = match node.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -73,7 +73,7 @@ pub(crate) fn reachable(node: SocketAddr) -> SocketAddr {
 
 async fn serve(listener: UnixListener, node: SocketAddr) {
     let places = Arc::new(());
-    let mut arrivals = Arrivals::since(Epoch::current());
+    let mut arrivals = Arrivals::from_epoch(Epoch::current());
     loop {
         match arrivals.wait(|| listener.accept()).await {
             (Ok((caller, _)), since) => {
@@ -107,7 +107,7 @@ async fn relay(caller: &UnixStream, since: Epoch, node: SocketAddr) -> io::Resul
     socket.set_nodelay(true)?;
     let _proof = local_auth::prove(socket.local_addr()?, node);
     let there = async {
-        copy_fresh(caller, since, &socket).await?;
+        copy_unless_stalled(caller, since, &socket).await?;
         socket.shutdown(Shutdown::Write)
     };
     let back = async {
@@ -120,8 +120,12 @@ async fn relay(caller: &UnixStream, since: Epoch, node: SocketAddr) -> io::Resul
 
 /// Copies the caller's input. Fails at input that waited during a stall, because the node's port
 /// would take it for new.
-async fn copy_fresh(caller: &UnixStream, since: Epoch, mut socket: &TcpStream) -> io::Result<()> {
-    let mut arrivals = Arrivals::since(since);
+async fn copy_unless_stalled(
+    caller: &UnixStream,
+    since: Epoch,
+    mut socket: &TcpStream,
+) -> io::Result<()> {
+    let mut arrivals = Arrivals::from_epoch(since);
     let read = || async move {
         let (mut caller, mut chunk) = (caller, vec![0; READ_BYTES]);
         let count = caller.read(&mut chunk).await?;

@@ -20,24 +20,24 @@ use crate::wire::output::relay::{Found, OutputAnswer, OutputRead};
 /// Maximum unanswered reads on a node. This exceeds the number of readers that may wait.
 const READS_MAX: usize = 1024;
 
-/// Maximum time that one read waits for output. With [`ANSWER_TIME`], it is below the timeout of a
-/// request that a follower forwards.
+/// Maximum time that one read waits for output. With [`RESPONSE_TIMEOUT`], it is below the timeout
+/// of a request that a follower forwards.
 pub(super) const WAIT_MS_MAX: u64 = 3000;
 
 /// How long a worker may take to answer, in addition to the read's wait.
-const ANSWER_TIME: Duration = Duration::from_millis(1500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The same for the full output, of which an older worker sends 256 KiB even on a slow link.
-const FULL_ANSWER_TIME: Duration = Duration::from_millis(3500);
+const FULL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// A worker counts as polling for this long after a poll has ended.
 const POLL_GAP: Duration = Duration::from_secs(2);
 
 /// The pause between checks whether a worker has started polling.
-const ARRIVAL_STEP: Duration = Duration::from_millis(20);
+const POLLER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Minimum time between removals of the workers that have stopped polling.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The polling workers, and the reads that they have not answered.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ struct PendingRead {
     worker: WorkerId,
     read: OutputRead,
     delivery: Delivery,
-    answer: Sender<OutputAnswer>,
+    responder: Sender<OutputAnswer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl OutputRelay {
         let (wake, woken) = channel::bounded(1);
         {
             let (mut state, now) = (self.state(), clock::monotonic());
-            if now.saturating_sub(state.swept_at) >= SWEEP_EVERY {
+            if now.saturating_sub(state.swept_at) >= SWEEP_INTERVAL {
                 state.swept_at = now;
                 state.pollers.retain(|_, poller| poller.until > now);
             }
@@ -114,7 +114,11 @@ impl OutputRelay {
     }
 
     /// Returns the queued reads of a worker. The caller has checked that `credential` owns it.
-    pub(super) fn take(&self, worker: &WorkerId, credential: Option<TokenId>) -> Vec<OutputRead> {
+    pub(super) fn take_reads(
+        &self,
+        worker: &WorkerId,
+        credential: Option<TokenId>,
+    ) -> Vec<OutputRead> {
         let mut state = self.state();
         let own = state.reads.values_mut().filter(|it| it.worker == *worker);
         own.filter(|it| it.delivery == Delivery::Queued)
@@ -126,7 +130,7 @@ impl OutputRelay {
     }
 
     /// Passes an answer to its reader. Ignores an answer that is late or from another worker.
-    pub(super) fn answer(
+    pub(super) fn deliver_response(
         &self,
         worker: &WorkerId,
         credential: Option<TokenId>,
@@ -137,15 +141,15 @@ impl OutputRelay {
             && pending.worker == *worker
             && pending.delivery == Delivery::Taken(credential)
         {
-            let _is_first = pending.answer.try_send(answer);
+            let _is_first = pending.responder.try_send(answer);
         }
     }
 
     /// Waits up to `patience` until `worker` polls this node.
-    pub(super) async fn wait_for(&self, worker: &WorkerId, patience: Duration) {
+    pub(super) async fn wait_for_poller(&self, worker: &WorkerId, patience: Duration) {
         let end = clock::monotonic() + patience;
         while self.state().poller(worker).is_none() && clock::monotonic() < end {
-            tasks::sleep(ARRIVAL_STEP).await;
+            tasks::sleep(POLLER_CHECK_INTERVAL).await;
         }
     }
 
@@ -158,7 +162,7 @@ impl OutputRelay {
         from: u64,
         wait: Duration,
     ) -> Option<Printed> {
-        let answer = self.ask(worker, attempt, from, wait, false).await?;
+        let answer = self.send_read(worker, attempt, from, wait, false).await?;
         let OutputAnswer { found, attempt, from, bytes, over, .. } = answer;
         Some(match found {
             Found::Output => Printed::Bytes { attempt, from, bytes, over },
@@ -175,10 +179,10 @@ impl OutputRelay {
         attempt: (JobId, Fence),
         from: u64,
     ) -> Option<OutputAnswer> {
-        self.ask(worker, attempt, from, Duration::ZERO, true).await
+        self.send_read(worker, attempt, from, Duration::ZERO, true).await
     }
 
-    async fn ask(
+    async fn send_read(
         &self,
         worker: &WorkerId,
         (job, fence): (JobId, Fence),
@@ -196,13 +200,13 @@ impl OutputRelay {
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             let read = OutputRead { ticket, job, fence, from, wait_ms, full };
             if state.reads.len() >= READS_MAX {
-                return Some(read.answer(Found::Busy));
+                return Some(read.empty_response(Found::Busy));
             }
             let (worker, delivery) = (worker.clone(), Delivery::Queued);
-            state.reads.insert(ticket, PendingRead { worker, read, delivery, answer });
+            state.reads.insert(ticket, PendingRead { worker, read, delivery, responder: answer });
         }
-        let _ticket = Ticket { relay: self, ticket };
-        let answer_time = if full { FULL_ANSWER_TIME } else { ANSWER_TIME };
+        let _ticket = ReadGuard { relay: self, ticket };
+        let answer_time = if full { FULL_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
         timeout(wait + answer_time, answered.recv()).await.ok()?.ok()
     }
 }
@@ -214,12 +218,12 @@ impl State {
 }
 
 /// Removes a read on drop, even if its reader is cancelled.
-struct Ticket<'a> {
+struct ReadGuard<'a> {
     relay: &'a OutputRelay,
     ticket: u64,
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
         self.relay.state().reads.remove(&self.ticket);
     }
@@ -240,7 +244,7 @@ mod tests {
         WorkerId::new(text).unwrap()
     }
 
-    fn answer(ticket: u64, text: &'static str) -> OutputAnswer {
+    fn response(ticket: u64, text: &'static str) -> OutputAnswer {
         let (found, bytes) = (Found::Output, Bytes::from(text));
         OutputAnswer { ticket, found, attempt: 1, from: 0, bytes, over: false, layout: None }
     }
@@ -251,12 +255,12 @@ mod tests {
         let (own, other) = ("aaaaaaaa".parse().ok(), "bbbbbbbb".parse().ok());
         let serve = async {
             assert!(relay.poll(&worker, LONG).await);
-            assert_eq!(relay.take(&name("x"), other), []);
-            let ticket = relay.take(&worker, own).pop().unwrap().ticket;
-            assert_eq!(relay.take(&worker, own), [], "a read is delivered once");
-            relay.answer(&worker, other, answer(ticket, "forged"));
-            relay.answer(&name("x"), own, answer(ticket, "forged"));
-            relay.answer(&worker, own, answer(ticket, "real"));
+            assert_eq!(relay.take_reads(&name("x"), other), []);
+            let ticket = relay.take_reads(&worker, own).pop().unwrap().ticket;
+            assert_eq!(relay.take_reads(&worker, own), [], "a read is delivered once");
+            relay.deliver_response(&worker, other, response(ticket, "forged"));
+            relay.deliver_response(&name("x"), own, response(ticket, "forged"));
+            relay.deliver_response(&worker, own, response(ticket, "real"));
         };
         let ((), printed) = tasks::block_on(join(serve, relay.read(&worker, ATTEMPT, 0, LONG)));
         assert!(matches!(printed, Some(Printed::Bytes { bytes, .. }) if bytes == "real"));

@@ -48,5 +48,5 @@ pub(crate) trait FullOutputs: Debug + Send + Sync + 'static {
     fn read(&self, attempt: (JobId, Fence), from: u64) -> BoxFuture<'static, io::Result<Chunk>>;
 
     /// Sends a request to the node at `addr`, with this node's own rights.
-    fn ask(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>>;
+    fn request(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>>;
 }

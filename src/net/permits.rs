@@ -18,40 +18,40 @@ pub const IMAGES_WAITING_MAX: usize = 4096;
 /// A non-blocking counting semaphore.
 #[derive(Clone, Debug)]
 pub struct Places {
-    taken: Arc<AtomicUsize>,
-    places_max: usize,
+    in_use: Arc<AtomicUsize>,
+    permits_max: usize,
 }
 
 /// A permit.
 #[derive(Debug)]
 pub struct Place {
-    taken: Arc<AtomicUsize>,
+    in_use: Arc<AtomicUsize>,
     /// The number of permits in use just after this permit was acquired.
     pub ordinal: usize,
 }
 
 impl Places {
     #[must_use]
-    pub fn new(places_max: usize) -> Self {
-        Self { taken: Arc::new(AtomicUsize::new(0)), places_max }
+    pub fn new(permits_max: usize) -> Self {
+        Self { in_use: Arc::new(AtomicUsize::new(0)), permits_max }
     }
 
     #[must_use]
     pub fn take(&self) -> Option<Place> {
-        let ordinal = self.taken.fetch_add(1, Ordering::Relaxed) + 1;
-        let place = Place { taken: Arc::clone(&self.taken), ordinal };
-        (ordinal <= self.places_max).then_some(place)
+        let ordinal = self.in_use.fetch_add(1, Ordering::Relaxed) + 1;
+        let place = Place { in_use: Arc::clone(&self.in_use), ordinal };
+        (ordinal <= self.permits_max).then_some(place)
     }
 
     #[must_use]
     pub fn taken(&self) -> usize {
-        self.taken.load(Ordering::Relaxed)
+        self.in_use.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.taken.fetch_sub(1, Ordering::Relaxed);
+        self.in_use.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -59,7 +59,7 @@ impl Drop for Place {
 /// [`IMAGES_WAITING_MAX`] can wait.
 #[derive(Debug)]
 pub struct Images {
-    places: Places,
+    permits: Places,
     working: (channel::Sender<()>, channel::Receiver<()>),
 }
 
@@ -67,14 +67,14 @@ pub struct Images {
 #[derive(Debug)]
 pub struct Working {
     working: channel::Receiver<()>,
-    _place: Place,
+    _permit: Place,
 }
 
 impl Images {
     #[must_use]
     pub fn new() -> Self {
         Self {
-            places: Places::new(IMAGES_MAX + IMAGES_WAITING_MAX),
+            permits: Places::new(IMAGES_MAX + IMAGES_WAITING_MAX),
             working: channel::bounded(IMAGES_MAX),
         }
     }
@@ -82,7 +82,7 @@ impl Images {
     /// Joins the wait queue, or returns `None` if it is full.
     #[must_use]
     pub fn queue(&self) -> Option<Place> {
-        self.places.take()
+        self.permits.take()
     }
 
     /// Waits for a permit. The channel is the semaphore, with one item per running reader.
@@ -90,7 +90,7 @@ impl Images {
         if self.working.0.send(()).await.is_err() {
             log::debug!("the channel of working images is never closed");
         }
-        Working { working: self.working.1.clone(), _place: place }
+        Working { working: self.working.1.clone(), _permit: place }
     }
 }
 

@@ -29,18 +29,18 @@ pub fn opening(first: u8) -> Opening {
 /// text-mode argument starts like a path or `*`.
 #[must_use]
 pub fn is_http(line: &[u8]) -> bool {
-    begins_http(line) || behind_method(line).is_some_and(has_version)
+    begins_http(line) || strip_method(line).is_some_and(has_version)
 }
 
 /// Like `is_http`, for an incomplete line. A request with an absolute URL is recognized only by the
 /// end of its line.
 #[must_use]
 pub fn begins_http(bytes: &[u8]) -> bool {
-    behind_method(bytes).is_some_and(|rest| rest.starts_with(b"/") || rest.starts_with(b"*"))
+    strip_method(bytes).is_some_and(|rest| rest.starts_with(b"/") || rest.starts_with(b"*"))
 }
 
 /// Returns what follows an HTTP method and a space.
-fn behind_method(line: &[u8]) -> Option<&[u8]> {
+fn strip_method(line: &[u8]) -> Option<&[u8]> {
     let at = line.iter().position(|byte| *byte == b' ')?;
     let (method, rest) = line.split_at(at);
     let is_method = !method.is_empty() && method.iter().all(u8::is_ascii_uppercase);

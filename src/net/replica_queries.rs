@@ -21,14 +21,15 @@ use crate::wire::reads::Consistency;
 pub async fn reply(ctx: &Ctx, request: Request, wait: Duration) -> Result<Reply, Refusal> {
     admission::admit(&request, &ctx.shared.view.load())?;
     let arrived = (ctx.shared.clock)();
-    let reply = match answer(ctx, wait, |reply| Ask::Request { request, reply, arrived }).await? {
-        Answer::Reply(reply) => reply,
-        Answer::Changes(slice) => slice.reply(),
-        Answer::Image { image, request } => {
-            run_with_permit(ctx.images.of(&request), move || image.answer(&request)).await?
-        }
-        Answer::Look(_) => return Err(unexpected_reply()),
-    };
+    let reply =
+        match send_to_raft(ctx, wait, |reply| Ask::Request { request, reply, arrived }).await? {
+            Answer::Reply(reply) => reply,
+            Answer::Changes(slice) => slice.reply(),
+            Answer::Image { image, request } => {
+                run_with_permit(ctx.images.of(&request), move || image.answer(&request)).await?
+            }
+            Answer::Look(_) => return Err(unexpected_reply()),
+        };
     if let Reply::Refused(refusal) = reply { Err(refusal) } else { Ok(reply) }
 }
 
@@ -42,7 +43,7 @@ pub async fn queue<T: Send + 'static>(
     consistency: Consistency,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let image = image(ctx, consistency).await?;
+    let image = fetch_image(ctx, consistency).await?;
     run_with_permit(&ctx.images.lists, move || read(&image.machine())).await
 }
 
@@ -60,7 +61,7 @@ pub(super) async fn run_with_permit<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let permit = permit(images).await?;
+    let permit = acquire_permit(images).await?;
     // The blocking task owns the permit, because the caller may be cancelled.
     let done = spawn_blocking(move || {
         let result = work();
@@ -73,12 +74,14 @@ pub(super) async fn run_with_permit<T: Send + 'static>(
 // `queue`, `look` and `run_with_permit` are compiled for each of their dozens of callers. The next
 // three functions hold the parts that are not generic.
 
-async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
+async fn fetch_image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
     // `ListWorkers` always returns an image, which contains the whole queue.
     let request = Request::ReadAt { consistency, read: Box::new(Request::ListWorkers) };
     admission::admit(&request, &ctx.shared.view.load())?;
     let arrived = (ctx.shared.clock)();
-    match answer(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived }).await? {
+    match send_to_raft(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived })
+        .await?
+    {
         Answer::Image { image, .. } => Ok(image),
         Answer::Reply(Reply::Refused(refusal)) => Err(refusal),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(unexpected_reply()),
@@ -86,20 +89,20 @@ async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusa
 }
 
 pub(super) async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
-    match answer(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
+    match send_to_raft(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(look),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(unexpected_reply()),
     }
 }
 
-async fn permit(images: &Images) -> Result<Working, Refusal> {
+async fn acquire_permit(images: &Images) -> Result<Working, Refusal> {
     match images.queue() {
         Some(place) => Ok(images.work(place).await),
         None => Err(admission::full("too many reads are waiting on this node")),
     }
 }
 
-async fn answer(
+async fn send_to_raft(
     ctx: &Ctx,
     wait: Duration,
     ask: impl FnOnce(ReplyTo) -> Ask,

@@ -33,10 +33,10 @@ use crate::wire::peer::PeerMessage;
 use crate::wire::peer::condition::Condition;
 
 /// Time for sessions to write their pending responses at shutdown.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time for aborted connections to end.
-const CUT: Duration = Duration::from_secs(1);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sockets of one node. Every method except [`Net::close`] is called by the Raft thread and
 /// never blocks.
@@ -48,8 +48,8 @@ pub struct Net {
     shortage: Sender<()>,
     /// Every task holds a clone, so the channel closes when the last task ends. The field is `None`
     /// once shutdown has started.
-    alive: Mutex<Option<Sender<()>>>,
-    ended: Receiver<()>,
+    task_guard: Mutex<Option<Sender<()>>>,
+    tasks_ended: Receiver<()>,
 }
 
 #[derive(Debug)]
@@ -66,11 +66,11 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 
 /// Like [`start`], with a custom name resolver.
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
-    start_within(config, shared, names, BudgetSizes::within(None))
+    start_with_budgets(config, shared, names, BudgetSizes::for_memory(None))
 }
 
 /// Like [`start_with`], for a node with limited memory.
-pub(crate) fn start_within(
+pub(crate) fn start_with_budgets(
     config: NetConfig,
     shared: Arc<Shared>,
     names: Names,
@@ -90,8 +90,8 @@ pub(crate) fn start_within(
             Err(error) => log::warn!("local callers must use a token or raftq.sock: {error}"),
         }
     }
-    let ctx = Arc::new(Ctx::within(config, shared, names, sizes));
-    let (alive, ended) = channel::bounded(1);
+    let ctx = Arc::new(Ctx::with_budgets(config, shared, names, sizes));
+    let (alive, tasks_ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {
         bound.set_nonblocking(true)?;
         tasks::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
@@ -103,8 +103,8 @@ pub(crate) fn start_within(
         local_addr,
         links: Mutex::default(),
         shortage,
-        alive: Mutex::new(Some(alive)),
-        ended,
+        task_guard: Mutex::new(Some(alive)),
+        tasks_ended,
     };
     net.follow(&net.ctx.shared.view.load());
     Ok(net)
@@ -129,13 +129,13 @@ impl Net {
     }
 
     /// Returns a handle for a new task to hold, or `None` during shutdown.
-    fn alive(&self) -> Option<Sender<()>> {
-        self.alive.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn task_guard(&self) -> Option<Sender<()>> {
+        self.task_guard.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Updates the links to match a newly published view. Later messages use its routes.
     pub fn follow(&self, view: &View) {
-        let (ctx, Some(alive)) = (&self.ctx, self.alive()) else { return };
+        let (ctx, Some(alive)) = (&self.ctx, self.task_guard()) else { return };
         let mut links = self.links();
         let mut former = std::mem::take(&mut *links);
         for Route { id, dir, addr, recorded } in ctx.config.routes(view) {
@@ -207,7 +207,7 @@ impl Net {
             self.ctx.lanes.arrivals.add_to(links);
             self.ctx.lanes.round_trips.add_to(links, round_trips::now_ms());
         }
-        self.links().values().for_each(|link| link.control.report(&condition));
+        self.links().values().for_each(|link| link.control.send_condition(&condition));
     }
 
     /// Starts notifying the leader of a shortage, until the metrics show that it has ended.
@@ -231,7 +231,7 @@ impl Net {
             }
             return;
         };
-        let Some(alive) = self.alive() else {
+        let Some(alive) = self.task_guard() else {
             return log::debug!("no snapshot for node {to}: the node is closing");
         };
         // Take the lane before spawning the task, so that an immediate abort finds the transfer.
@@ -260,8 +260,8 @@ impl Net {
     pub async fn close(&self) {
         let ctx = &self.ctx;
         ctx.stop.drain();
-        drop(self.alive.lock().unwrap_or_else(PoisonError::into_inner).take());
-        let sessions_ended = timeout(DRAIN, async {
+        drop(self.task_guard.lock().unwrap_or_else(PoisonError::into_inner).take());
+        let sessions_ended = timeout(DRAIN_TIMEOUT, async {
             while ctx.metrics().sessions_open.value() > 0 || ctx.http.taken() > 0 {
                 task::sleep(Duration::from_millis(5)).await;
             }
@@ -271,7 +271,7 @@ impl Net {
             log::info!("aborting {sessions} sessions and {} HTTP connections", ctx.http.taken());
         }
         ctx.stop.cut();
-        if timeout(CUT, self.ended.recv()).await.is_err() {
+        if timeout(ABORT_TIMEOUT, self.tasks_ended.recv()).await.is_err() {
             log::warn!("some connections did not end in time");
         }
     }

@@ -27,7 +27,7 @@ use crate::wire::message::Refusal;
 const STALL_TICKS: u64 = 5_000 / TICK_MS;
 
 /// How often the socket threads prove that they are running.
-const PULSE: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A sender whose window was full has more old requests, which follow once the socket is read. An
 /// empty socket therefore proves nothing for this long after the first old request.
@@ -40,8 +40,8 @@ const RETRY_MS: u64 = 150;
 static STALLS: LazyLock<Stalls> = LazyLock::new(|| {
     tasks::spawn(async {
         loop {
-            tasks::sleep(PULSE).await;
-            STALLS.pulse(clock::ticks());
+            tasks::sleep(HEARTBEAT_INTERVAL).await;
+            STALLS.heartbeat(clock::ticks());
         }
     });
     Stalls::new(clock::ticks())
@@ -83,7 +83,7 @@ impl Stalls {
         Self { count: AtomicU64::new(0), ran_at: AtomicU64::new(now.0), resumed }
     }
 
-    fn resumed(&self) -> MutexGuard<'_, (Sender<()>, Receiver<()>)> {
+    fn resume_signal(&self) -> MutexGuard<'_, (Sender<()>, Receiver<()>)> {
         self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -91,7 +91,7 @@ impl Stalls {
     fn epoch(&self, now: Ticks) -> Epoch {
         let pause = || now.0.saturating_sub(self.ran_at.load(Ordering::SeqCst));
         if pause() > STALL_TICKS {
-            let mut resumed = self.resumed();
+            let mut resumed = self.resume_signal();
             let ticks = pause();
             if ticks > STALL_TICKS {
                 // In this order, a thread that sees no pause also sees the new count.
@@ -108,7 +108,7 @@ impl Stalls {
         Epoch(self.count.load(Ordering::SeqCst))
     }
 
-    fn pulse(&self, now: Ticks) {
+    fn heartbeat(&self, now: Ticks) {
         self.epoch(now);
         self.ran_at.fetch_max(now.0, Ordering::SeqCst);
     }
@@ -133,30 +133,30 @@ struct Settling {
 }
 
 impl Arrivals {
-    pub(super) fn since(since: Epoch) -> Self {
-        Self { since, settling: None, resumed: STALLS.resumed().1.clone() }
+    pub(super) fn from_epoch(since: Epoch) -> Self {
+        Self { since, settling: None, resumed: STALLS.resume_signal().1.clone() }
     }
 
-    /// Call this before a read, and pass the result to [`Self::found_empty`]. The next stall wakes
+    /// Call this before a read, and pass the result to [`Self::mark_empty`]. The next stall wakes
     /// the task.
     pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> Epoch {
         while self.resumed.poll_next_unpin(cx).is_ready() {
-            self.resumed = STALLS.resumed().1.clone();
+            self.resumed = STALLS.resume_signal().1.clone();
         }
         Epoch::current()
     }
 
     /// Records that a read found no input, and that no part of a request is buffered.
-    pub(super) fn found_empty(&mut self, read_in: Epoch) {
+    pub(super) fn mark_empty(&mut self, read_in: Epoch) {
         self.since = read_in;
     }
 
     /// Returns the epoch of the input that was just read.
-    pub(super) fn received(&mut self) -> Epoch {
-        self.received_at(Epoch::current(), clock::ticks())
+    pub(super) fn input_epoch(&mut self) -> Epoch {
+        self.input_epoch_at(Epoch::current(), clock::ticks())
     }
 
-    fn received_at(&mut self, current: Epoch, now: Ticks) -> Epoch {
+    fn input_epoch_at(&mut self, current: Epoch, now: Ticks) -> Epoch {
         if self.since != current && self.settling.is_none_or(|it| it.found_in != current) {
             let until = Ticks(now.0 + SETTLE_TICKS);
             self.settling = Some(Settling { old: self.since, found_in: current, until });
@@ -176,7 +176,7 @@ impl Arrivals {
             if let Poll::Ready(input) = futures::poll!(reading.as_mut()) {
                 return (input, self.since);
             }
-            self.found_empty(read_in);
+            self.mark_empty(read_in);
             if let Either::Left((input, _)) = select(reading, self.resumed.next()).await {
                 return (input, self.since);
             }
@@ -191,13 +191,13 @@ mod tests {
     #[test]
     fn only_a_pause_above_five_seconds_is_a_stall() {
         let stalls = Stalls::new(Ticks(1000));
-        let resumed = stalls.resumed().1.clone();
-        stalls.pulse(Ticks(1500));
+        let resumed = stalls.resume_signal().1.clone();
+        stalls.heartbeat(Ticks(1500));
         assert_eq!(stalls.epoch(Ticks(2000)), Epoch(0));
         assert!(!resumed.is_closed());
         assert_eq!(stalls.epoch(Ticks(2001)), Epoch(1), "it is noticed before the next pulse");
         assert!(resumed.is_closed());
-        stalls.pulse(Ticks(2002));
+        stalls.heartbeat(Ticks(2002));
         assert_eq!(stalls.epoch(Ticks(1999)), Epoch(1), "a thread may have an older reading");
     }
 
@@ -208,18 +208,18 @@ mod tests {
     #[test]
     fn input_is_new_at_once_if_the_socket_was_idle() {
         let mut arrivals = arrivals();
-        arrivals.found_empty(Epoch(1));
-        assert_eq!(arrivals.received_at(Epoch(1), Ticks(0)), Epoch(1));
+        arrivals.mark_empty(Epoch(1));
+        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(1));
     }
 
     #[test]
     fn input_that_follows_old_input_closely_is_old_too() {
         let mut arrivals = arrivals();
-        assert_eq!(arrivals.received_at(Epoch(1), Ticks(0)), Epoch(0));
-        arrivals.found_empty(Epoch(1));
-        assert_eq!(arrivals.received_at(Epoch(1), Ticks(SETTLE_TICKS - 1)), Epoch(0));
-        assert_eq!(arrivals.received_at(Epoch(1), Ticks(900)), Epoch(0), "it has not paused");
-        arrivals.found_empty(Epoch(1));
-        assert_eq!(arrivals.received_at(Epoch(1), Ticks(901)), Epoch(1));
+        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(0));
+        arrivals.mark_empty(Epoch(1));
+        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(SETTLE_TICKS - 1)), Epoch(0));
+        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(900)), Epoch(0), "it has not paused");
+        arrivals.mark_empty(Epoch(1));
+        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(901)), Epoch(1));
     }
 }

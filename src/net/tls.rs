@@ -61,9 +61,9 @@ impl std::fmt::Debug for Files {
 impl Files {
     pub(crate) fn read(dir: &Path) -> Result<Self, String> {
         let public =
-            |name| std::fs::read(dir.join(name)).map_err(|error| in_file(dir, name, error));
+            |name| std::fs::read(dir.join(name)).map_err(|error| file_error(dir, name, error));
         let (ca, certificate) = (public(CA)?, public(CERTIFICATE)?);
-        let key = secret_file::read(&dir.join(KEY)).map_err(|error| in_file(dir, KEY, error))?;
+        let key = secret_file::read(&dir.join(KEY)).map_err(|error| file_error(dir, KEY, error))?;
         Ok(Self { ca, certificate, key })
     }
 
@@ -74,7 +74,7 @@ impl Files {
     }
 }
 
-fn in_file(dir: &Path, name: &str, why: impl std::fmt::Display) -> String {
+fn file_error(dir: &Path, name: &str, why: impl std::fmt::Display) -> String {
     format!("{}: {why}", dir.join(name).display())
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn node_in_dir(dir: &Path) -> Option<NodeId> {
 
 /// The verified certificate files and the TLS state built from them.
 #[derive(Debug)]
-struct Held {
+struct Loaded {
     files: Files,
     acceptor: Acceptor,
     ca: CaBundle,
@@ -101,7 +101,7 @@ pub(crate) struct CaVersion(channel::Receiver<()>);
 pub struct Tls {
     node: NodeId,
     dir: PathBuf,
-    held: RwLock<Arc<Held>>,
+    loaded: RwLock<Arc<Loaded>>,
     /// For all outgoing connections.
     connector: Connector,
     /// The channel behind the current [`CaVersion`]. Nothing is ever sent on it.
@@ -110,10 +110,10 @@ pub struct Tls {
     inspected: Mutex<BTreeMap<String, (Duration, Option<Expiry>)>>,
 }
 
-fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Held, Connector), String> {
-    let ca = CaBundle::new(&files.ca).map_err(|why| in_file(dir, CA, why))?;
-    let invalid = |why: String| in_file(dir, CERTIFICATE, why);
-    let (chain, expiry) = ca.complete(&files.certificate).map_err(invalid)?;
+fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Loaded, Connector), String> {
+    let ca = CaBundle::new(&files.ca).map_err(|why| file_error(dir, CA, why))?;
+    let invalid = |why: String| file_error(dir, CERTIFICATE, why);
+    let (chain, expiry) = ca.complete_chain(&files.certificate).map_err(invalid)?;
     if node_of(&chain) != Some(node) {
         let name = node_name(node);
         return Err(invalid(format!(
@@ -124,10 +124,10 @@ fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Held, Connector), St
     // rustls checks only that the key matches the certificate. Peers verify more, so run the peers'
     // checks here too.
     ca.verify_node(&chain).map_err(|why| invalid(format!("invalid certificate: {why}")))?;
-    let bad_key = |why| in_file(dir, KEY, format!("cannot be used with {CERTIFICATE}: {why}"));
+    let bad_key = |why| file_error(dir, KEY, format!("cannot be used with {CERTIFICATE}: {why}"));
     let connector = Connector::new(&files.ca, Some((&chain, &files.key))).map_err(bad_key)?;
     let acceptor = Acceptor::new(&files.ca, &chain, &files.key).map_err(bad_key)?;
-    Ok((Held { files, acceptor, ca, expiry }, connector))
+    Ok((Loaded { files, acceptor, ca, expiry }, connector))
 }
 
 impl Tls {
@@ -142,7 +142,7 @@ impl Tls {
         Ok(Self {
             node,
             dir: dir.to_owned(),
-            held: RwLock::new(Arc::new(held)),
+            loaded: RwLock::new(Arc::new(held)),
             connector,
             ca_version: Mutex::new(channel::bounded(1)),
             inspected: Mutex::default(),
@@ -161,7 +161,7 @@ impl Tls {
     /// Like [`Self::reload`], with files that were already read.
     pub(crate) fn install(&self, files: Files) -> Result<(), String> {
         let (next, connector) = build(files, &self.dir, self.node)?;
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
         let is_new_ca = held.files.ca != next.files.ca;
         self.connector.renew(&connector);
         *held = Arc::new(next);
@@ -173,7 +173,7 @@ impl Tls {
     }
 
     pub(crate) fn is_using(&self, files: &Files) -> bool {
-        self.held().files == *files
+        self.loaded().files == *files
     }
 
     /// Take the version before a handshake, so that a reload during the handshake is not missed.
@@ -183,12 +183,16 @@ impl Tls {
 
     /// Waits until a CA newer than `version` rejects the other end's certificate. Returns the
     /// reason for the rejection. Never completes if the other end presented no certificate.
-    pub(crate) async fn distrusted(&self, stream: &Stream, mut version: CaVersion) -> io::Error {
+    pub(crate) async fn wait_until_distrusted(
+        &self,
+        stream: &Stream,
+        mut version: CaVersion,
+    ) -> io::Error {
         let Some(session) = stream.session() else { return std::future::pending().await };
         loop {
             let _closed = version.0.recv().await;
             version = self.ca_version();
-            let (held, session) = (self.held(), Arc::clone(session));
+            let (held, session) = (self.loaded(), Arc::clone(session));
             // All connections wake together, and each costs a signature check.
             let verify = async move { held.ca.verify_peer(&session).map_err(io::Error::other) };
             if let Err(why) = HANDSHAKES.run(verify.boxed()).await.flatten() {
@@ -200,7 +204,7 @@ impl Tls {
     }
 
     pub(crate) fn expiry(&self) -> Expiry {
-        self.held().expiry
+        self.loaded().expiry
     }
 
     /// Returns the expiry of the certificates that the member at `addr` presents, if it responds.
@@ -226,8 +230,8 @@ impl Tls {
         &self.connector
     }
 
-    fn held(&self) -> Arc<Held> {
-        Arc::clone(&self.held.read().unwrap_or_else(PoisonError::into_inner))
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the Unix time at which the certificate or its CA expires.
@@ -243,7 +247,7 @@ impl Tls {
 
     /// Performs the server's TLS handshake, with a timeout.
     pub async fn accept(&self, socket: TcpStream, patience: Duration) -> io::Result<Stream> {
-        let held = self.held();
+        let held = self.loaded();
         let handshake =
             async move { io::timeout(patience, Stream::accept(&held.acceptor, socket)).await };
         HANDSHAKES.run(handshake.boxed()).await?

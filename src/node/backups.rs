@@ -30,18 +30,18 @@ use crate::worker::free_space::FreeSpace;
 use crate::worker::guard::environment::is_private;
 use crate::worker::hung_paths;
 
-const EVERY: Duration = Duration::from_secs(3600);
-const KEEP: u64 = 24;
-const ENDING: &str = ".backup";
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(3600);
+const KEEP_DEFAULT: u64 = 24;
+const SUFFIX: &str = ".backup";
 
 /// Delay before a failed backup is retried. A shorter backup interval replaces this delay.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Timeout of the command. A longer backup interval replaces this timeout.
-const COMMAND_TIME: Duration = Duration::from_secs(3600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// How often to check whether the command has exited or the node is ready.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Disk space that a backup must leave free, because the log may share the disk.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -58,7 +58,7 @@ pub struct Timetable {
     pub backup_dir: Option<PathBuf>,
 
     /// Time between backups. A backup is skipped if nothing has changed [default: 1h].
-    #[arg(long, value_name = "DUR", value_parser = period, allow_hyphen_values = true)]
+    #[arg(long, value_name = "DUR", value_parser = parse_interval, allow_hyphen_values = true)]
     #[arg(requires = "backup_dir", help_heading = "Backups")]
     pub backup_every: Option<Duration>,
 
@@ -76,7 +76,7 @@ pub struct Timetable {
     pub backup_then: Option<String>,
 }
 
-fn period(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     let period = values::duration(text)?;
     if period < Duration::from_secs(1) { Err("must be at least 1s".into()) } else { Ok(period) }
 }
@@ -89,11 +89,13 @@ impl Timetable {
         let saver = Saver {
             ctx: Arc::clone(ctx),
             dir: std::path::absolute(dir).map_err(failed)?,
-            every: self.backup_every.unwrap_or(EVERY),
-            keep: usize::try_from(self.backup_keep.unwrap_or(KEEP)).unwrap_or(usize::MAX).max(1),
-            then: self.backup_then.clone(),
+            interval: self.backup_every.unwrap_or(INTERVAL_DEFAULT),
+            keep: usize::try_from(self.backup_keep.unwrap_or(KEEP_DEFAULT))
+                .unwrap_or(usize::MAX)
+                .max(1),
+            command: self.backup_then.clone(),
         };
-        ctx.metrics().backup_period.set(saver.every.as_secs());
+        ctx.metrics().backup_period.set(saver.interval.as_secs());
         let run = move || {
             lower_priority();
             saver.run();
@@ -102,7 +104,7 @@ impl Timetable {
     }
 }
 
-fn prepare(dir: &Path) -> io::Result<()> {
+fn prepare_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     Ok(access(dir, Access::WRITE_OK)?)
 }
@@ -119,9 +121,9 @@ struct Saved {
 struct Saver {
     ctx: Arc<Ctx>,
     dir: PathBuf,
-    every: Duration,
+    interval: Duration,
     keep: usize,
-    then: Option<String>,
+    command: Option<String>,
 }
 
 impl Saver {
@@ -130,24 +132,24 @@ impl Saver {
         if let Some(at) = hung_paths::required("--backup-dir", &self.dir, || self.open()) {
             self.ctx.metrics().backup_last_success.set(at.0 / 1000);
             thread::sleep(
-                self.every.saturating_sub(Duration::from_millis(clock::wall().since(at))),
+                self.interval.saturating_sub(Duration::from_millis(clock::wall().since(at))),
             );
         }
         while !self.ctx.shared.view.load().ready {
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         let (mut last, mut due) = (None, Duration::ZERO);
         while !self.ctx.shared.view.load().stopping {
             let began = clock::monotonic();
             // A failed command is retried on the same file until the next backup is due.
             let saved = match began >= due {
-                true => self.save(&mut last).map(|()| due = began.saturating_add(self.every)),
+                true => self.save(&mut last).map(|()| due = began.saturating_add(self.interval)),
                 false => Ok(()),
             };
-            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.deliver(it))) {
+            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.run_hook(it))) {
                 Ok(()) => thread::sleep(due.saturating_sub(clock::monotonic())),
                 Err(why) => {
-                    let (dir, pause) = (self.dir.display(), RETRY.min(self.every));
+                    let (dir, pause) = (self.dir.display(), RETRY_DELAY.min(self.interval));
                     log::error!("the backup to {dir} failed, retrying in {pause:?}: {why}");
                     thread::sleep(pause);
                 }
@@ -158,11 +160,11 @@ impl Saver {
     /// Creates the directory, and returns the time of the last success. The node neither waits for
     /// this nor stops after an error, because one bad mount could keep most nodes down.
     fn open(&self) -> Option<Millis> {
-        if let Err(error) = prepare(&self.dir) {
+        if let Err(error) = prepare_dir(&self.dir) {
             let dir = self.dir.display();
             log::error!("--backup-dir {dir}: {error}; backups will fail until this is fixed");
         }
-        fs::read_to_string(self.note()).ok()?.trim().parse().ok().map(Millis)
+        fs::read_to_string(self.success_marker_path()).ok()?.trim().parse().ok().map(Millis)
     }
 
     /// Returns the prefix of this node's backup files. The prefix excludes other nodes' files.
@@ -173,7 +175,7 @@ impl Saver {
     }
 
     /// Returns the file that records the time of the last success.
-    fn note(&self) -> PathBuf {
+    fn success_marker_path(&self) -> PathBuf {
         self.dir.join(format!(".{}last-success", self.prefix()))
     }
 
@@ -185,9 +187,9 @@ impl Saver {
             same.current_at = current_at;
             return Ok(());
         }
-        prepare(&self.dir)?;
+        prepare_dir(&self.dir)?;
         self.prune()?;
-        let space = FreeSpace::of(&self.dir)?;
+        let space = FreeSpace::measure(&self.dir)?;
         if space.lacks_inodes() {
             return Err("the file system has run out of inodes: delete files there".into());
         }
@@ -200,7 +202,7 @@ impl Saver {
             .into());
         }
         let time = moment(current_at).replace(['-', ':'], "");
-        let path = self.dir.join(format!("{}{time:.15}Z-{index}{ENDING}", self.prefix()));
+        let path = self.dir.join(format!("{}{time:.15}Z-{index}{SUFFIX}", self.prefix()));
         let mut file = BackupFile::create(&path)?;
         backup.write(&mut file)?;
         let bytes = file.finish()?.bytes;
@@ -209,13 +211,13 @@ impl Saver {
         Ok(self.prune()?)
     }
 
-    fn deliver(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
-        if let Some(command) = self.then.as_ref().filter(|_| !saved.is_delivered) {
-            run_command(command, &saved.path, COMMAND_TIME.max(self.every))
+    fn run_hook(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
+        if let Some(command) = self.command.as_ref().filter(|_| !saved.is_delivered) {
+            run_command(command, &saved.path, COMMAND_TIMEOUT.max(self.interval))
                 .map_err(|why| format!("--backup-then: {why}"))?;
         }
         saved.is_delivered = true;
-        fs::write(self.note(), format!("{}\n", saved.current_at))?;
+        fs::write(self.success_marker_path(), format!("{}\n", saved.current_at))?;
         self.ctx.metrics().backup_last_success.set(saved.current_at.0 / 1000);
         Ok(())
     }
@@ -225,7 +227,7 @@ impl Saver {
     fn prune(&self) -> io::Result<()> {
         let (dir, prefix) = (Directory::new(&self.dir), self.prefix());
         let index_in =
-            |name: &str| name.strip_suffix(ENDING)?.rsplit_once("Z-")?.1.parse::<u64>().ok();
+            |name: &str| name.strip_suffix(SUFFIX)?.rsplit_once("Z-")?.1.parse::<u64>().ok();
         let mut whole = Vec::new();
         for name in dir.list()?.into_iter().filter(|name| name.starts_with(&prefix)) {
             if name.strip_suffix(PARTIAL).and_then(index_in).is_some() {
@@ -257,7 +259,7 @@ fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dy
         match child.try_wait()? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(status.to_string().into()),
-            None => thread::sleep(POLL),
+            None => thread::sleep(POLL_INTERVAL),
         }
     }
     kill_process_group(Pid::from_child(&child), Signal::KILL)?;

@@ -25,10 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_BEFORE_ERROR: u32 = 5;
 
 /// Interval between warnings about an expiring certificate.
-const EXPIRING_REMINDER: Duration = Duration::from_secs(86_400);
+const EXPIRING_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// Interval between log messages about an expired certificate.
-const EXPIRED_REMINDER: Duration = Duration::from_secs(3600);
+const EXPIRED_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Loads the certificates in `--tls`. Without `--id`, the certificate determines the node's id.
 pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
@@ -71,7 +71,7 @@ impl Monitor {
     }
 
     /// Returns a channel that fires whenever [`Self::poll`] should be called.
-    pub(super) fn ticks(&self) -> Receiver<Instant> {
+    pub(super) fn ticker(&self) -> Receiver<Instant> {
         if self.shared.tls.is_some() { tick(POLL_INTERVAL) } else { never() }
     }
 
@@ -139,7 +139,8 @@ impl Monitor {
         let (expiry, wall, now) = (tls.expiry(), clock::wall(), clock::monotonic());
         let states = expiry.states(wall);
         let is_expired = states.0.max(states.1) == State::Expired;
-        let interval = if is_expired { EXPIRED_REMINDER } else { EXPIRING_REMINDER };
+        let interval =
+            if is_expired { EXPIRED_WARNING_INTERVAL } else { EXPIRING_WARNING_INTERVAL };
         if self.logged.is_some_and(|(last, at)| last == states && now.saturating_sub(at) < interval)
         {
             return;

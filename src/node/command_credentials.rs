@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::jobs::job::Assignment;
 use crate::net::auth::Auth;
 use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, TOKEN_VARIABLE};
-use crate::net::local_socket::reachable;
+use crate::net::local_socket::connectable_addr;
 use crate::replica::view::Notice;
 use crate::transport::local_auth;
 
@@ -20,15 +20,15 @@ pub(super) fn attach(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
     for assignment in assignments {
         if let Some(tokens) = auth.job_tokens() {
             let token = tokens.issue(AttemptId { job: assignment.id, fence: assignment.fence });
-            set(assignment, TOKEN_VARIABLE, token.expose());
-            set(assignment, ADDR_VARIABLE, &reachable(listen).to_string());
+            set_variable(assignment, TOKEN_VARIABLE, token.expose());
+            set_variable(assignment, ADDR_VARIABLE, &connectable_addr(listen).to_string());
         } else if auth.requires_token() {
-            set(assignment, local_auth::VARIABLE, "1");
+            set_variable(assignment, local_auth::VARIABLE, "1");
         }
     }
 }
 
-fn set(assignment: &mut Assignment, name: &str, value: &str) {
+fn set_variable(assignment: &mut Assignment, name: &str, value: &str) {
     let setup = Arc::make_mut(assignment.setup.get_or_insert_default());
     setup.env.insert(name.into(), value.into());
 }

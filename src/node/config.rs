@@ -128,9 +128,9 @@ impl Config {
 
     /// Checks the settings that do not need the network or the command directory.
     pub(super) fn check_values(&self) -> Result<(), String> {
-        self.check_place()?;
+        self.check_addresses()?;
         self.check_peers()?;
-        split(&self.listen).map_err(|why| format!("--listen {why}"))?;
+        check_host_port(&self.listen).map_err(|why| format!("--listen {why}"))?;
         if self.slots > WORKER_SLOTS_MAX {
             return Err(format!("--slots {}: must be at most {WORKER_SLOTS_MAX}", self.slots));
         }
@@ -222,7 +222,7 @@ impl Config {
     }
 
     /// Returns the error for a directory that belongs to no cluster.
-    pub(super) fn knows_no_cluster(&self) -> String {
+    pub(super) fn no_cluster_error(&self) -> String {
         format!(
             "{} does not belong to a cluster yet. To create a cluster, pass --id and --peers, \
              for example --id 1 --peers 1={}. To join an existing cluster, pass --join ADDR",
@@ -231,11 +231,11 @@ impl Config {
         )
     }
 
-    fn check_place(&self) -> Result<(), String> {
+    fn check_addresses(&self) -> Result<(), String> {
         let is_new = self.data.join(identity::NAME).try_exists().is_ok_and(|exists| !exists);
         let founds = self.id != UNNAMED && !self.peers.is_empty();
         match &self.join {
-            None if is_new && !founds => return Err(self.knows_no_cluster()),
+            None if is_new && !founds => return Err(self.no_cluster_error()),
             Some(join) if is_new && join.replace && self.id == UNNAMED && self.tls.is_none() => {
                 return Err("--replace: pass --id N to specify which node to replace".into());
             }
@@ -270,7 +270,7 @@ impl Config {
             if !addresses.insert(address.as_str()) {
                 return Err(format!("--peers: {address} is listed twice"));
             }
-            split(address).map_err(|why| format!("--peers: node {id}: {why}"))?;
+            check_host_port(address).map_err(|why| format!("--peers: node {id}: {why}"))?;
         }
         if !ids.is_empty() && self.id != UNNAMED && self.join.is_none() && !ids.contains(&self.id) {
             return Err(format!(
@@ -296,7 +296,7 @@ impl Config {
     }
 }
 
-fn split(address: &str) -> Result<(), String> {
+fn check_host_port(address: &str) -> Result<(), String> {
     let fault = || format!("{address:?} is not HOST:PORT, such as 127.0.0.1:7101");
     let (host, port) = address.rsplit_once(':').ok_or_else(fault)?;
     if host.is_empty() || !port.parse::<u16>().is_ok_and(|port| port > 0) {
@@ -306,7 +306,7 @@ fn split(address: &str) -> Result<(), String> {
 }
 
 fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
-    split(address)?;
+    check_host_port(address)?;
     let found: Vec<SocketAddr> = address
         .to_socket_addrs()
         .map_err(|error| format!("{address}: {error}; use an address of this host"))?
@@ -349,7 +349,7 @@ mod tests {
         }
     }
 
-    fn fault(config: &Config) -> String {
+    fn validation_error(config: &Config) -> String {
         config.check().unwrap_err()
     }
 
@@ -360,14 +360,17 @@ mod tests {
 
     #[test]
     fn each_fault_of_a_peer_list_is_named() {
-        assert!(fault(&config(&[(2, "127.0.0.1:7102")])).contains("this node (1) is missing"));
+        assert!(
+            validation_error(&config(&[(2, "127.0.0.1:7102")]))
+                .contains("this node (1) is missing")
+        );
         let twice = config(&[(1, "127.0.0.1:7101"), (1, "127.0.0.1:7102")]);
-        assert!(fault(&twice).contains("node 1 is listed twice"));
+        assert!(validation_error(&twice).contains("node 1 is listed twice"));
         let same = config(&[(1, "127.0.0.1:7101"), (2, "127.0.0.1:7101")]);
-        assert!(fault(&same).contains("127.0.0.1:7101 is listed twice"));
-        assert!(fault(&config(&[(1, "nowhere")])).contains("not HOST:PORT"));
-        assert!(fault(&config(&[(1, "127.0.0.1:0")])).contains("not HOST:PORT"));
-        assert!(fault(&config(&[(0, "127.0.0.1:1")])).contains("1 or more"));
+        assert!(validation_error(&same).contains("127.0.0.1:7101 is listed twice"));
+        assert!(validation_error(&config(&[(1, "nowhere")])).contains("not HOST:PORT"));
+        assert!(validation_error(&config(&[(1, "127.0.0.1:0")])).contains("not HOST:PORT"));
+        assert!(validation_error(&config(&[(0, "127.0.0.1:1")])).contains("1 or more"));
     }
 
     /// P8: a recorded name stays in the configuration as long as it resolves to the node.
@@ -389,7 +392,7 @@ mod tests {
     fn exposed_address_needs_an_explicit_flag() {
         let mut open = config(&[(1, "127.0.0.1:7101")]);
         open.listen = "0.0.0.0:7101".into();
-        assert!(fault(&open).contains("--insecure"));
+        assert!(validation_error(&open).contains("--insecure"));
         open.insecure = true;
         assert_eq!(open.check(), Ok(()));
     }

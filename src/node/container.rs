@@ -50,12 +50,12 @@ fn socket_name() -> io::Result<String> {
 pub(crate) fn serve_health(probe: Probe) -> io::Result<RemoteHandle<Infallible>> {
     let address = SocketAddr::from_abstract_name(socket_name()?)?;
     let listener = net::UnixListener::bind_addr(&address)?.into();
-    let (run, task) = answer_checks(listener, probe).remote_handle();
+    let (run, task) = serve_health_checks(listener, probe).remote_handle();
     tasks::spawn(run);
     Ok(task)
 }
 
-async fn answer_checks(listener: UnixListener, probe: Probe) -> Infallible {
+async fn serve_health_checks(listener: UnixListener, probe: Probe) -> Infallible {
     loop {
         if let Ok((mut caller, _)) = listener.accept().await {
             probe().await;

@@ -53,11 +53,11 @@ const GUARD_OWN_FILES: usize = 16;
 /// The guard's descriptors per command: the two output pipes and the process.
 const COMMAND_FILES: usize = 3;
 
-static FOUND: OnceLock<u64> = OnceLock::new();
+static ORIGINAL_LIMIT: OnceLock<u64> = OnceLock::new();
 
 /// Returns the original soft limit, if it was raised. Commands get this limit.
-pub(crate) fn limit_found() -> Option<u64> {
-    FOUND.get().copied()
+pub(crate) fn original_limit() -> Option<u64> {
+    ORIGINAL_LIMIT.get().copied()
 }
 
 /// Returns the number of nodes to reserve descriptors for. The cluster may grow, so the result is
@@ -84,7 +84,7 @@ pub(crate) fn raise_limit() -> usize {
     let raised = Rlimit { current: u64::try_from(wanted).ok(), maximum: limit.maximum };
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => {
-            limit.current.map(|found| FOUND.get_or_init(|| found));
+            limit.current.map(|found| ORIGINAL_LIMIT.get_or_init(|| found));
             wanted
         }
         Err(error) => {

@@ -43,7 +43,7 @@ impl Outputs for LiveOutputs {
 }
 
 /// How long another node may take for a piece of output. A client must get a response within 5 s.
-const RELAY_TIME: Duration = Duration::from_secs(4);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(super) struct NodeOutputs {
@@ -77,10 +77,10 @@ impl FullOutputs for NodeOutputs {
         Box::pin(async move { files.read(&live, attempt, from).await })
     }
 
-    fn ask(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>> {
+    fn request(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>> {
         let (client, addr) = (self.client.clone(), Addr::from(addr));
-        Box::pin(
-            async move { client.ask_once(&addr, request, clock::now().after(RELAY_TIME)).await },
-        )
+        Box::pin(async move {
+            client.request_once(&addr, request, clock::now().after(RELAY_TIMEOUT)).await
+        })
     }
 }

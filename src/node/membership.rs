@@ -32,7 +32,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node retries joining. A join needs time because the cluster may still be starting or
 /// raising its level.
-const JOIN_TIME: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a member waits for the `--join` addresses to identify their cluster.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The addresses of a node and its cluster.
-pub(super) struct Place {
+pub(super) struct Addresses {
     /// The advertised address.
     pub(super) addr: String,
     /// Peer addresses to try in addition to those in the log, sorted by id. Includes this node.
@@ -52,16 +52,20 @@ pub(super) struct Place {
     pub(super) peers_crc: u32,
 }
 
-pub(super) struct Finding<'a> {
+pub(super) struct Joiner<'a> {
     pub(super) keeper: &'a Keeper<Directory>,
     pub(super) tls: Option<Connector>,
     /// Sleeps for this long, and returns whether a stop signal arrived.
     pub(super) is_stopped_within: &'a dyn Fn(Duration) -> bool,
 }
 
-impl Finding<'_> {
+impl Joiner<'_> {
     /// Determines the addresses, joins if necessary, and stores the node's id in `config`.
-    pub(super) fn find(&self, config: &mut Config, boot: &mut Boot) -> Result<Place, Stop> {
+    pub(super) fn resolve_addresses(
+        &self,
+        config: &mut Config,
+        boot: &mut Boot,
+    ) -> Result<Addresses, Stop> {
         let (identity, data) = (self.keeper.now(), config.data.display().to_string());
         if identity.is_retired {
             return Err(Stop::Retired(format!(
@@ -71,7 +75,7 @@ impl Finding<'_> {
                 identity.node
             )));
         }
-        let known = logged(boot, boot.last_index).cloned();
+        let known = stored_configuration(boot, boot.last_index).cloned();
         let joins = config.join.clone().filter(|_| known.is_none() && boot.last_index == Index(0));
         if config.id == UNNAMED {
             config.id = identity.node;
@@ -89,7 +93,7 @@ impl Finding<'_> {
         }
         let is_lost = known.is_none() && config.peers.is_empty() && !boot.healing;
         if config.join.is_none() && (is_lost || config.id == UNNAMED) {
-            return Err(Stop::Fault(config.knows_no_cluster()));
+            return Err(Stop::Fault(config.no_cluster_error()));
         }
         if identity.never_founds && known.is_none() && config.join.is_none() && !boot.healing {
             return Err(Stop::Fault(format!(
@@ -109,7 +113,7 @@ impl Finding<'_> {
             config.id = self.join(config, join, &addr)?;
             boot.healing |= join.replace;
         }
-        Ok(place(config, known.as_ref(), addr))
+        Ok(addresses(config, known.as_ref(), addr))
     }
 
     /// Retries the join request until the cluster accepts or rejects it. The node starts only after
@@ -137,7 +141,7 @@ impl Finding<'_> {
             addrs.extend(peers.map(|(_, at)| at.clone()).filter(|at| !join.addrs.contains(at)));
             addrs.truncate(SEEDS_MAX);
         }
-        let MembersChanged { id, voters, .. } = self.ask(&addrs, &change)?;
+        let MembersChanged { id, voters, .. } = self.request_change(&addrs, &change)?;
         self.keeper.name(id).map_err(|error| format!("{}: {error}", config.data.display()))?;
         if join.replace {
             log::info!("this directory now belongs to node {id}");
@@ -207,10 +211,14 @@ impl Finding<'_> {
             .map_err(|error| error.to_string())
     }
 
-    fn ask(&self, addrs: &[String], change: &MemberChange) -> Result<MembersChanged, Stop> {
+    fn request_change(
+        &self,
+        addrs: &[String],
+        change: &MemberChange,
+    ) -> Result<MembersChanged, Stop> {
         let client = self.client(addrs)?;
         log::info!("asking to join the cluster at {}", addrs.join(", "));
-        let until = clock::monotonic() + JOIN_TIME;
+        let until = clock::monotonic() + JOIN_TIMEOUT;
         loop {
             match block_on(client.change_members(change.clone())) {
                 Ok(done) => return Ok(done),
@@ -243,7 +251,7 @@ pub fn even_number(voters: usize) -> Option<String> {
     })
 }
 
-fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place {
+fn addresses(config: &Config, known: Option<&Configuration>, addr: String) -> Addresses {
     let given = config.peers_sorted();
     let voters = known.iter().flat_map(|known| &known.voters);
     let voters: Vec<_> = voters.map(|voter| (voter.id, voter.addr.clone())).collect();
@@ -274,12 +282,12 @@ fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place 
         }
     }
     addrs.truncate(SEEDS_MAX);
-    Place { peers_crc: crc32fast::hash(peer_list(compared).as_bytes()), addr, seeds, addrs }
+    Addresses { peers_crc: crc32fast::hash(peer_list(compared).as_bytes()), addr, seeds, addrs }
 }
 
 /// Builds the initial Raft state from the recovered data. `founders` must be sorted. A joining node
 /// has no founders.
-pub(crate) fn boot(
+pub(crate) fn boot_state(
     founders: &[(NodeId, String)],
     recovered: Recovered,
     snapshot: Option<SnapshotMeta>,
@@ -310,15 +318,15 @@ pub(crate) fn boot(
 
 /// Returns the newest stored configuration at or before `up_to`. Falls back to the snapshot's
 /// configuration.
-fn logged(boot: &Boot, up_to: Index) -> Option<&Configuration> {
+fn stored_configuration(boot: &Boot, up_to: Index) -> Option<&Configuration> {
     let mut newest_first = boot.configurations.iter().rev();
     let found = newest_first.find(|(index, _)| boot.applied_index < *index && *index <= up_to);
     found.map(|(_, known)| known).or(boot.snapshot.as_ref().map(|meta| &meta.configuration))
 }
 
 /// Returns the view before the first turn.
-pub(crate) fn first_view(node: NodeId, boot: &Boot) -> View {
-    let at = |index| logged(boot, index).unwrap_or(&boot.configuration);
+pub(crate) fn initial_view(node: NodeId, boot: &Boot) -> View {
+    let at = |index| stored_configuration(boot, index).unwrap_or(&boot.configuration);
     let configuration = published(at(boot.last_index), at(boot.commit_index));
     View {
         node,

@@ -29,63 +29,63 @@ const SMALL_DISK_BYTES: u64 = 512 << 20;
 
 /// The log window may use 1/16 of memory, and entries in flight may use another 1/16. With 1 GiB of
 /// memory, these shares equal the defaults of [`RaftConfig::new`].
-const WINDOW_PART: u64 = 16;
+const WINDOW_DIVISOR: u64 = 16;
 
 /// The smallest window still holds a few maximum-size entries.
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
 
 /// Recent changes may use 1/32 of memory, and historical reads may use up to twice as much. With 1
 /// GiB of memory, this share equals the default of `--history`.
-const HISTORY_PART: u64 = 32;
+const HISTORY_DIVISOR: u64 = 32;
 
 /// A log file is limited to 1/32 of memory, because startup reads each file completely.
-const SEGMENT_PART: u64 = 32;
+const SEGMENT_DIVISOR: u64 = 32;
 
 /// Minimum size of a log file, because each new file costs a directory sync.
 const SEGMENT_BYTES_FLOOR: u64 = 1 << 20;
 
 /// Maximum number of nested cgroups to read, so that a sample stays cheap.
-const GROUPS_MAX: usize = 16;
+const CGROUPS_MAX: usize = 16;
 
 /// Lists this process's cgroups (`cgroups(7)`).
-const OWN_GROUPS: &str = "proc/self/cgroup";
+const OWN_CGROUPS_PATH: &str = "proc/self/cgroup";
 
 /// The resource limits that make an allocation fail, as `/proc/self/limits` names them.
 const RESOURCE_LIMITS: [&str; 2] = ["Max data size", "Max address space"];
 
 /// Those limits count mapped memory, of which the allocator and the threads' stacks leave a part
 /// untouched. 1/4 of such a limit is therefore never counted as free.
-const UNTOUCHED_PART: u64 = 4;
+const UNTOUCHED_DIVISOR: u64 = 4;
 
 /// The cgroup version, which determines the file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
-    One,
-    Two,
+    V1,
+    V2,
 }
 
 impl Version {
     /// The files with limits. Exceeding `memory.high` does not kill a process, but throttles it
     /// severely.
-    fn limits(self) -> &'static [&'static str] {
+    fn limit_files(self) -> &'static [&'static str] {
         match self {
-            Self::One => &["memory.limit_in_bytes"],
-            Self::Two => &["memory.max", "memory.high"],
+            Self::V1 => &["memory.limit_in_bytes"],
+            Self::V2 => &["memory.max", "memory.high"],
         }
     }
 
-    fn usage(self) -> &'static str {
+    fn usage_file(self) -> &'static str {
         match self {
-            Self::One => "memory.usage_in_bytes",
-            Self::Two => "memory.current",
+            Self::V1 => "memory.usage_in_bytes",
+            Self::V2 => "memory.current",
         }
     }
 
     /// The `memory.stat` keys of reclaimable memory: the page cache and kernel caches.
-    fn reclaimable(self) -> &'static [&'static str] {
+    fn reclaimable_keys(self) -> &'static [&'static str] {
         match self {
-            Self::One => &["total_inactive_file", "total_active_file"],
-            Self::Two => &["inactive_file", "active_file", "slab_reclaimable"],
+            Self::V1 => &["total_inactive_file", "total_active_file"],
+            Self::V2 => &["inactive_file", "active_file", "slab_reclaimable"],
         }
     }
 }
@@ -95,8 +95,8 @@ impl Version {
 pub struct Lookout {
     root: PathBuf,
     /// `groups` was derived from this copy of `/proc/self/cgroup`.
-    own: String,
-    groups: Vec<(Version, PathBuf)>,
+    own_cgroups: String,
+    cgroups: Vec<(Version, PathBuf)>,
 }
 
 impl Lookout {
@@ -104,22 +104,25 @@ impl Lookout {
     #[must_use]
     pub fn new(root: &Path) -> Self {
         let text = |name: &str| fs::read_to_string(root.join(name)).unwrap_or_default();
-        let (own, mounts) = (text(OWN_GROUPS), text("proc/self/mountinfo"));
-        let mut groups = Vec::new();
+        let (own_cgroups, mounts) = (text(OWN_CGROUPS_PATH), text("proc/self/mountinfo"));
+        let mut cgroups = Vec::new();
         for mount in mounts.lines().filter_map(Mount::parse) {
-            let Some(path) = own.lines().find_map(|line| mount.group(line)) else { continue };
+            let Some(path) = own_cgroups.lines().find_map(|line| mount.cgroup_path(line)) else {
+                continue;
+            };
             let top = root.join(mount.point.trim_start_matches('/'));
-            let own = top.join(path);
-            let chain = own.ancestors().take_while(|group| group.starts_with(&top));
-            groups.extend(chain.take(GROUPS_MAX).map(|group| (mount.version, group.to_path_buf())));
+            let own_cgroups = top.join(path);
+            let chain = own_cgroups.ancestors().take_while(|group| group.starts_with(&top));
+            cgroups
+                .extend(chain.take(CGROUPS_MAX).map(|group| (mount.version, group.to_path_buf())));
         }
-        Self { root: root.to_path_buf(), own, groups }
+        Self { root: root.to_path_buf(), own_cgroups, cgroups }
     }
 
     /// Finds the cgroups again if this process was moved.
-    fn follow(&mut self) {
-        let own = fs::read_to_string(self.root.join(OWN_GROUPS)).unwrap_or_default();
-        if own != self.own {
+    fn refresh_cgroups(&mut self) {
+        let own = fs::read_to_string(self.root.join(OWN_CGROUPS_PATH)).unwrap_or_default();
+        if own != self.own_cgroups {
             *self = Self::new(&self.root);
         }
     }
@@ -137,16 +140,16 @@ impl Lookout {
     }
 
     fn limits(&self) -> impl Iterator<Item = Memory> {
-        self.machine().into_iter().chain(self.process()).chain(self.cgroups())
+        self.host_memory().into_iter().chain(self.process_limit()).chain(self.cgroups())
     }
 
     fn cgroups(&self) -> impl Iterator<Item = Memory> {
-        self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group))
+        self.cgroups.iter().filter_map(|(version, group)| read_cgroup(*version, group))
     }
 
     /// Returns the lower of `ulimit -d` and `ulimit -v`. The mapped size does not show the use,
     /// because the allocator maps a large range at once and never unmaps it.
-    fn process(&self) -> Option<Memory> {
+    fn process_limit(&self) -> Option<Memory> {
         let limits = fs::read_to_string(self.root.join("proc/self/limits")).ok()?;
         let soft_limit = |name: &str| {
             let values = limits.lines().find_map(|line| line.strip_prefix(name))?;
@@ -156,12 +159,12 @@ impl Lookout {
         let status = fs::read_to_string(self.root.join("proc/self/status")).ok()?;
         let used_kib =
             read_number(&status, "RssAnon:")? + read_number(&status, "VmSwap:").unwrap_or(0);
-        let usable = limit_bytes - limit_bytes / UNTOUCHED_PART;
+        let usable = limit_bytes - limit_bytes / UNTOUCHED_DIVISOR;
         let free_bytes = usable.saturating_sub(used_kib.saturating_mul(1024));
         Some(Memory { limit_bytes, free_bytes, bound: Bound::Machine })
     }
 
-    fn machine(&self) -> Option<Memory> {
+    fn host_memory(&self) -> Option<Memory> {
         let text = fs::read_to_string(self.root.join("proc/meminfo")).ok()?;
         let bytes = |name| Some(read_number(&text, name)?.saturating_mul(1024));
         Some(Memory {
@@ -175,7 +178,7 @@ impl Lookout {
 /// Returns the most memory that this process and its descendants may use together.
 pub(crate) fn shared_limit_bytes() -> Option<u64> {
     let lookout = Lookout::new(Path::new("/"));
-    lookout.machine().into_iter().chain(lookout.cgroups()).map(|it| it.limit_bytes).min()
+    lookout.host_memory().into_iter().chain(lookout.cgroups()).map(|it| it.limit_bytes).min()
 }
 
 /// Warns if a command that runs out of memory would get this process killed too.
@@ -183,7 +186,7 @@ pub(crate) fn shared_limit_bytes() -> Option<u64> {
 /// In cgroup version 2, `memory.oom.group` makes the OOM killer kill all processes in a cgroup and
 /// its descendants together. Kubernetes has set this option on containers since 1.28.
 pub(crate) fn warn_of_group_oom_kill(advice: &str) {
-    let groups = Lookout::new(Path::new("/")).groups;
+    let groups = Lookout::new(Path::new("/")).cgroups;
     let mut files = groups.iter().map(|(_, group)| group.join("memory.oom.group"));
     let is_set = |file: &PathBuf| fs::read_to_string(file).is_ok_and(|text| text.trim() == "1");
     if let Some(file) = files.find(is_set) {
@@ -211,7 +214,7 @@ pub(super) struct DiskSample {
 }
 
 pub(super) fn measure_disk(directory: &Path) -> Option<DiskSample> {
-    let found = FreeSpace::of(directory).ok()?;
+    let found = FreeSpace::measure(directory).ok()?;
     let space = found.bytes.map(|bytes| DiskSpace {
         total_bytes: bytes.total,
         free_bytes: bytes.free,
@@ -221,7 +224,7 @@ pub(super) fn measure_disk(directory: &Path) -> Option<DiskSample> {
 }
 
 /// Samples memory and disk on a separate thread, because reading either can block.
-pub(super) fn watch(
+pub(super) fn spawn_sampler(
     mut lookout: Lookout,
     data: PathBuf,
 ) -> Result<Receiver<ResourceSample>, String> {
@@ -240,7 +243,7 @@ pub(super) fn watch(
                 .disk
                 .and_then(|it| it.space)
                 .is_some_and(|it| it.free_bytes < SMALL_DISK_BYTES);
-            lookout.follow();
+            lookout.refresh_cgroups();
             std::thread::sleep(match (is_close, is_small) {
                 (true, _) => FAST_POLL_INTERVAL,
                 (false, true) => SMALL_DISK_POLL_INTERVAL,
@@ -255,7 +258,7 @@ pub(super) fn watch(
 /// Adapts this node to a small memory limit by shrinking the log window, the change history and the
 /// log files.
 pub fn fit(limit_bytes: u64, config: &mut Config, raft: &mut RaftConfig) {
-    let window = (limit_bytes / WINDOW_PART).max(WINDOW_BYTES_MIN);
+    let window = (limit_bytes / WINDOW_DIVISOR).max(WINDOW_BYTES_MIN);
     let window = usize::try_from(window).unwrap_or(usize::MAX);
     for bytes_max in [
         &mut raft.window_bytes_max,
@@ -266,8 +269,8 @@ pub fn fit(limit_bytes: u64, config: &mut Config, raft: &mut RaftConfig) {
     ] {
         *bytes_max = window.min(*bytes_max);
     }
-    config.history_bytes_max = config.history_bytes_max.min(limit_bytes / HISTORY_PART);
-    let segment = (limit_bytes / SEGMENT_PART).max(SEGMENT_BYTES_FLOOR);
+    config.history_bytes_max = config.history_bytes_max.min(limit_bytes / HISTORY_DIVISOR);
+    let segment = (limit_bytes / SEGMENT_DIVISOR).max(SEGMENT_BYTES_FLOOR);
     config.segment_bytes = config.segment_bytes.min(segment);
 }
 
@@ -314,8 +317,8 @@ impl<'a> Mount<'a> {
         let (root, point) = (place.next()?, place.next()?);
         let mut kind = kind.split(' ');
         let version = match (kind.next()?, kind.nth(1)?) {
-            ("cgroup2", _) => Version::Two,
-            ("cgroup", options) if options.split(',').any(|it| it == "memory") => Version::One,
+            ("cgroup2", _) => Version::V2,
+            ("cgroup", options) if options.split(',').any(|it| it == "memory") => Version::V1,
             _ => return None,
         };
         Some(Self { version, root, point })
@@ -324,12 +327,12 @@ impl<'a> Mount<'a> {
     /// Parses a line of `/proc/self/cgroup`, and returns the cgroup's path below this mount. A
     /// cgroup outside the mount maps to the mount's root, because a container sees only its own
     /// cgroup.
-    fn group(&self, line: &'a str) -> Option<&'a str> {
+    fn cgroup_path(&self, line: &'a str) -> Option<&'a str> {
         let mut fields = line.splitn(3, ':');
         let (_, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
         let is_here = match self.version {
-            Version::One => controllers.split(',').any(|it| it == "memory"),
-            Version::Two => controllers.is_empty(),
+            Version::V1 => controllers.split(',').any(|it| it == "memory"),
+            Version::V2 => controllers.is_empty(),
         };
         let below = path.strip_prefix(self.root.trim_end_matches('/')).unwrap_or_default();
         let is_outside = path.split('/').any(|part| part == "..");
@@ -341,12 +344,12 @@ impl<'a> Mount<'a> {
 fn read_cgroup(version: Version, group: &Path) -> Option<Memory> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     // Unlimited is written as `max`, or as a number near 2^63.
-    let limits = version.limits().iter().filter_map(|name| number(name));
+    let limits = version.limit_files().iter().filter_map(|name| number(name));
     let limit_bytes = limits.min().filter(|limit| *limit < 1 << 62)?;
     let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
     let reclaimable: u64 =
-        version.reclaimable().iter().filter_map(|it| read_number(&stat, it)).sum();
-    let used = number(version.usage())?.saturating_sub(reclaimable);
+        version.reclaimable_keys().iter().filter_map(|it| read_number(&stat, it)).sum();
+    let used = number(version.usage_file())?.saturating_sub(reclaimable);
     Some(Memory { limit_bytes, free_bytes: limit_bytes.saturating_sub(used), bound: Bound::Group })
 }
 

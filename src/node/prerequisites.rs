@@ -49,7 +49,7 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
         let seconds = WAIT_MAX.as_secs();
         if clock::monotonic() >= deadline {
             let why = format!("cannot start after waiting {seconds} s: {missing}");
-            systemd::waiting(&why);
+            systemd::notify_waiting(&why);
             return Err(StartError::Unavailable(why));
         }
         if logged.is_none() {
@@ -58,7 +58,7 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
         if logged.as_ref() != Some(&missing) {
             log::warn!("waiting up to {seconds} s to start: {missing}");
         }
-        systemd::waiting(&format!("waiting: {missing}"));
+        systemd::notify_waiting(&format!("waiting: {missing}"));
         logged = Some(missing);
         std::thread::sleep(RETRY_PAUSE);
     }

@@ -32,7 +32,7 @@ use crate::node::config::Config;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::file_limit;
 use crate::node::job_output::{LiveOutputs, NodeOutputs};
-use crate::node::membership::{Finding, Place, boot, first_view};
+use crate::node::membership::{Addresses, Joiner, boot_state, initial_view};
 use crate::node::memory::{self, Lookout};
 use crate::node::raft_thread::{Control, RaftThread};
 use crate::node::repair::Repairs;
@@ -112,7 +112,7 @@ pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &Equipme
         Ok(node) => node.run(&notifier),
         Err(why) => {
             log::error!("{why}");
-            notifier.failed(&why.to_string());
+            notifier.notify_failed(&why.to_string());
             why.exit_code()
         }
     }
@@ -149,7 +149,7 @@ fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Resul
     let id = if config.join.is_some() { UNNAMED } else { config.id };
     let explain = |error: OpenError| match error.needs_other_program() {
         true => Stop::OtherProgram(error.to_string()),
-        false => Stop::Fault(explain(&error, &config.data, nodes)),
+        false => Stop::Fault(explain_open_error(&error, &config.data, nodes)),
     };
     if !config.heal || nodes < HEALING_NODES_MIN {
         return open(&config.data, id, options, events).map_err(explain);
@@ -166,7 +166,7 @@ fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Resul
     Ok(opened)
 }
 
-fn explain(error: &OpenError, data: &Path, nodes: usize) -> String {
+fn explain_open_error(error: &OpenError, data: &Path, nodes: usize) -> String {
     if let OpenError::Io { error: cause, .. } = error
         && let Some(advice) = write_advice(cause, data)
     {
@@ -187,7 +187,7 @@ fn explain(error: &OpenError, data: &Path, nodes: usize) -> String {
 
 /// Scales buffers to the available memory. Logs a message if that memory is less than
 /// `--resident-max`.
-fn fit_memory(config: &mut Config) -> (Lookout, RaftConfig) {
+fn scale_to_memory(config: &mut Config) -> (Lookout, RaftConfig) {
     let lookout = Lookout::new(Path::new("/"));
     let mut raft_config = RaftConfig::new(config.id);
     if let Some(lowest) = lookout.lowest() {
@@ -204,7 +204,7 @@ fn fit_memory(config: &mut Config) -> (Lookout, RaftConfig) {
 }
 
 /// Loads the newest snapshot, and fails before memory runs out.
-fn load_within(
+fn load_within_memory(
     storage: &Storage,
     lookout: &Lookout,
     data: &Path,
@@ -255,7 +255,7 @@ fn start_replica(
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
     let [former_bytes, _newest] = storage.snapshots().sizes();
-    replica.found_former_snapshot(former_bytes);
+    replica.record_previous_snapshot(former_bytes);
     if let Some(disk) = memory::measure_disk(&config.data) {
         replica.set_lack_of_inodes(disk.lacks_inodes);
         disk.space.into_iter().for_each(|space| replica.look_at_disk(space));
@@ -288,29 +288,29 @@ impl Node {
         connections_max: usize,
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
-        let signals = signals()?;
+        let signals = register_signals()?;
         reserve_threads().map_err(|error| error.to_string())?;
         let tls = certificates::load(&mut config)?;
         let connector = tls.as_ref().map(|tls| tls.connector().clone());
-        let (lookout, raft_config) = fit_memory(&mut config);
+        let (lookout, raft_config) = scale_to_memory(&mut config);
         let options =
             Options { segment_bytes: config.segment_bytes, log_keep_bytes: config.log_keep_bytes };
         let (events, storage_events) = bounded(STORAGE_EVENTS_MAX);
         let Opened { storage, recovered } =
             hung_paths::required("--data", &config.data, || open_disk(&config, &options, events))?;
-        let (snapshot, machine) = load_within(&storage, &lookout, &config.data)?;
+        let (snapshot, machine) = load_within_memory(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
-        let mut boot = boot(&founders, recovered, snapshot)?;
-        let is_stopped_within = &|pause| signals.stops.recv_timeout(pause).is_ok();
-        let finding = Finding { keeper: &keeper, tls: connector.clone(), is_stopped_within };
-        let place = finding.find(&mut config, &mut boot)?;
+        let mut boot = boot_state(&founders, recovered, snapshot)?;
+        let is_stopped_within = &|pause| signals.stop_signals.recv_timeout(pause).is_ok();
+        let finding = Joiner { keeper: &keeper, tls: connector.clone(), is_stopped_within };
+        let place = finding.resolve_addresses(&mut config, &mut boot)?;
         log_start(config.id, &boot);
-        let view = first_view(config.id, &boot);
+        let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
         replica.identify_callers(ReplyTo::credential);
-        let auth = Arc::new(auth(&config, requires_token)?);
+        let auth = Arc::new(build_auth(&config, requires_token)?);
         auth.publish_members(&view.configuration);
 
         let (inbox, outlets) = lanes();
@@ -325,7 +325,7 @@ impl Node {
             clock: clock::ticks,
             wall: clock::wall,
             snapshots: Arc::new(Files::new(storage.snapshots(), Arc::clone(&storage_status))),
-            info: info(&config),
+            info: node_info(&config),
             metrics,
             outputs: (config.slots > 0)
                 .then(|| Arc::new(LiveOutputs(live.clone())) as Arc<dyn Outputs>),
@@ -340,8 +340,12 @@ impl Node {
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let (name, shares_disk) =
             (WorkerId::built_in(config.id), equipment.shares_disk_with(&config.data));
-        let equipment =
-            equipment.equip(&name, true, Some(&config.data), memory::shared_limit_bytes())?;
+        let equipment = equipment.build_equipment(
+            &name,
+            true,
+            Some(&config.data),
+            memory::shared_limit_bytes(),
+        )?;
         let raft_thread = RaftThread {
             output_files: shares_disk.then(|| equipment.files.clone()),
             replica,
@@ -352,7 +356,7 @@ impl Node {
             net: Arc::clone(&net),
             shared: Arc::clone(&shared),
             control: control_out,
-            resource_samples: memory::watch(lookout, config.data.clone())?,
+            resource_samples: memory::spawn_sampler(lookout, config.data.clone())?,
             notices: (config.slots > 0).then_some(notices),
         };
         let repairs = Arc::clone(&raft_thread.repairs);
@@ -384,9 +388,10 @@ impl Node {
 
     /// Waits for a reason to stop, and then shuts down.
     fn run(mut self, notifier: &Notifier) -> i32 {
-        notifier.ready(probe(Arc::clone(&self.shared.metrics)), || health(&self.shared).is_ok());
+        notifier
+            .notify_ready(probe(Arc::clone(&self.shared.metrics)), || health(&self.shared).is_ok());
         let mut certificates = certificates::Monitor::new(&self.shared);
-        let polls = certificates.ticks();
+        let polls = certificates.ticker();
         let (verdicts, mut retired) = (self.net.verdicts(), None);
         loop {
             crossbeam_channel::select! {
@@ -400,17 +405,17 @@ impl Node {
                     Err(_closed) => unreachable!("the network layer holds the sender"),
                 },
                 recv(polls) -> _ => certificates.poll(),
-                recv(self.signals.reloads) -> _ => {
+                recv(self.signals.reload_signals) -> _ => {
                     log::info!("SIGHUP: only certificates are reloaded; settings need a restart");
                     certificates.reload();
                 }
-                recv(self.signals.stops) -> signal => {
+                recv(self.signals.stop_signals) -> signal => {
                     log::info!("signal {}: stopping gracefully", signal.unwrap_or(SIGTERM));
                     break;
                 }
             }
         }
-        notifier.stopping();
+        notifier.notify_stopping();
         let (code, data) = (self.shut_down(), self.config.data.clone());
         // This deletes the socket.
         hung_paths::required("--data", &data, || drop(self));
@@ -452,7 +457,7 @@ impl Node {
         let is_intact = crossbeam_channel::select! {
             recv(stopped) -> is_intact => is_intact == Ok(true),
             recv(self.ended) -> result => return fatal_exit_code(result.ok()),
-            recv(self.signals.stops) -> _ => {
+            recv(self.signals.stop_signals) -> _ => {
                 log::warn!("received a second signal: exiting immediately");
                 return 1;
             }
@@ -467,7 +472,7 @@ impl Node {
         self.send_control(Control::Quit);
         match self.ended.recv_timeout(CLOSE_TIMEOUT) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
-                hung_paths::required("--data", &self.config.data, || self.repairs.record_end());
+                hung_paths::required("--data", &self.config.data, || self.repairs.record_log_end());
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }
@@ -569,7 +574,7 @@ fn start_worker(
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
     }
     guard_args.extend(config.commands.flags());
-    if let Some(files) = file_limit::limit_found() {
+    if let Some(files) = file_limit::original_limit() {
         guard_args.extend(["--open-files".into(), files.to_string()]);
     }
     if let Some(dir) = config.tls.as_ref().and_then(|dir| std::path::absolute(dir).ok()) {
@@ -589,7 +594,7 @@ fn start_worker(
         live,
         notes: Some(config.data.clone()),
     };
-    Runner::start_equipped(built_in, equipment, Jobs::Commands(notices), host)
+    Runner::start_with_equipment(built_in, equipment, Jobs::Commands(notices), host)
         .map(Some)
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
 }
@@ -599,7 +604,7 @@ fn other_user(config: &Config) -> Option<&User> {
     config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw())
 }
 
-fn auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
+fn build_auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
     let trust =
         Trust { local: config.trust_local, remote: config.insecure, metrics: config.open_metrics };
     if requires_token && config.insecure {
@@ -609,7 +614,7 @@ fn auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
     }
     let job_tokens = other_user(config).map(|_| JobTokens::new()).transpose();
     let job_tokens = job_tokens.map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
-    Ok(Auth::starting(trust, requires_token, job_tokens))
+    Ok(Auth::for_startup(trust, requires_token, job_tokens))
 }
 
 fn start_net(
@@ -617,12 +622,12 @@ fn start_net(
     shared: &Arc<Shared>,
     lookout: &Lookout,
 ) -> Result<Arc<Net>, String> {
-    let sizes = BudgetSizes::within(lookout.lowest().map(|memory| memory.limit_bytes));
-    let net = server::start_within(config, Arc::clone(shared), Names::default(), sizes);
+    let sizes = BudgetSizes::for_memory(lookout.lowest().map(|memory| memory.limit_bytes));
+    let net = server::start_with_budgets(config, Arc::clone(shared), Names::default(), sizes);
     net.map(Arc::new).map_err(|error| error.to_string())
 }
 
-fn net_config(config: &Config, place: &Place, dir: DirId, connections_max: usize) -> NetConfig {
+fn net_config(config: &Config, place: &Addresses, dir: DirId, connections_max: usize) -> NetConfig {
     NetConfig {
         node: config.id,
         dir,
@@ -635,7 +640,7 @@ fn net_config(config: &Config, place: &Place, dir: DirId, connections_max: usize
     }
 }
 
-fn info(config: &Config) -> Info {
+fn node_info(config: &Config) -> Info {
     let line = |key: &str, value: String| (key.to_string(), value);
     Info {
         version: env!("CARGO_PKG_VERSION").into(),
@@ -656,17 +661,17 @@ fn info(config: &Config) -> Info {
 
 /// SIGHUP has its own channel, so that it cannot count as a second signal or displace a SIGTERM.
 struct ReceivedSignals {
-    stops: Receiver<i32>,
-    reloads: Receiver<i32>,
+    stop_signals: Receiver<i32>,
+    reload_signals: Receiver<i32>,
 }
 
-fn signals() -> Result<ReceivedSignals, String> {
-    let ((stop, stops), (reload, reloads)) = (bounded(4), bounded(1));
+fn register_signals() -> Result<ReceivedSignals, String> {
+    let ((stop, stop_signals), (reload, reload_signals)) = (bounded(4), bounded(1));
     stop_signals::listen(move |number| {
         let sender = if number == SIGHUP { &reload } else { &stop };
         if sender.try_send(number).is_err() {
             log::debug!("dropped a signal: the channel is full");
         }
     })?;
-    Ok(ReceivedSignals { stops, reloads })
+    Ok(ReceivedSignals { stop_signals, reload_signals })
 }

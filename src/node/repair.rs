@@ -64,8 +64,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a step checks its progress, and how often a pause checks for shutdown.
-const STEP_POLL: Duration = Duration::from_millis(20);
-const STOP_POLL: Duration = Duration::from_secs(1);
+const STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const STOP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stopping node gives up a repair after this many consecutive failures, or after this long.
 const STOP_FAILURES_MAX: u32 = 2;
@@ -147,13 +147,13 @@ impl Repairs {
                 log::error!("stopping with damaged data: run `raftq doctor` before the next start");
                 return false;
             }
-            thread::sleep(STEP_POLL);
+            thread::sleep(STEP_POLL_INTERVAL);
         }
         true
     }
 
     /// Records the end of a stopped node's log. A failure loses no data.
-    pub(super) fn record_end(&self) {
+    pub(super) fn record_log_end(&self) {
         if let Err(error) = self.storage.record_end(STEP_TIMEOUT) {
             log::warn!("cannot record the end of the log in the identity file: {error}");
         }
@@ -169,7 +169,7 @@ impl Repairs {
         if is_damaged {
             let _already_woken = self.reporter.try_send(()).is_err();
         }
-        self.status.files_damaged.set(self.damage.found());
+        self.status.files_damaged.set(self.damage.found_count());
         self.status.files_repaired.add(restored);
         if self.wants_snapshot.load(Ordering::SeqCst) {
             replica.request_snapshot(self.damage.take_abandoned_snapshot());
@@ -215,7 +215,11 @@ impl Repairer {
         let mut scrub_at = clock::monotonic() + SCRUB_PAUSE_MIN;
         let mut uncached_at = clock::monotonic() + UNCACHED_SCRUB_INTERVAL;
         while !self.is_stopping() {
-            if self.shared.damage.wait(scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL)) {
+            if self
+                .shared
+                .damage
+                .wait(scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL_INTERVAL))
+            {
                 self.repair();
                 scrub_at = clock::monotonic();
                 continue;
@@ -284,7 +288,7 @@ impl Repairer {
             log::error!("damaged data is not repaired yet, and the node will retry: {why}");
             self.shared.failures.fetch_add(1, Ordering::Relaxed);
             while clock::monotonic() < retry_at && !self.is_stopping() {
-                thread::sleep(retry_at.saturating_sub(clock::monotonic()).min(STOP_POLL));
+                thread::sleep(retry_at.saturating_sub(clock::monotonic()).min(STOP_POLL_INTERVAL));
             }
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
@@ -326,7 +330,7 @@ impl Repairer {
                  copy, or run `raftq cancel` and `raftq dead purge --cancelled` on the job"
             }
             false => {
-                self.give_up_leadership();
+                self.transfer_leadership();
                 "the cluster's level is too low to fetch it. Restart this node with --heal, or \
                  run `raftq cancel` and `raftq dead purge --cancelled` on the job"
             }
@@ -338,7 +342,7 @@ impl Repairer {
     }
 
     /// A leader cannot send an unreadable payload to a worker or a lagging follower.
-    fn give_up_leadership(&self) {
+    fn transfer_leadership(&self) {
         if self.ctx.shared.view.load().leads {
             let transfer = Request::TransferLeadership { to: None };
             let response = block_on(replica_queries::reply(&self.ctx, transfer, Duration::ZERO));
@@ -353,7 +357,7 @@ impl Repairer {
         part: StoredPart,
         unreachable: &mut BTreeSet<NodeId>,
     ) -> Result<bool, String> {
-        let Some(payload) = job.stored(part) else { return Ok(true) };
+        let Some(payload) = job.stored_part(part) else { return Ok(true) };
         if !is_supported(&self.ctx) {
             return Ok(false);
         }
@@ -414,7 +418,9 @@ impl Repairer {
     fn remove_obsolete(&self, files: &mut BTreeSet<DataFile>) -> Result<(), String> {
         for file in files.clone() {
             let (name, is_gone) = match &file {
-                DataFile::Segment(segment) => (segment_name(*segment), !self.log.has(*segment)),
+                DataFile::Segment(segment) => {
+                    (segment_name(*segment), !self.log.has_segment(*segment))
+                }
                 DataFile::Snapshot(name) => {
                     let discarded = self.shared.storage.snapshots().discard(name);
                     (name.clone(), discarded.map_err(|error| error.to_string())?)
@@ -446,7 +452,7 @@ impl Repairer {
             if clock::monotonic() - progress_at > STEP_TIMEOUT || self.is_stopping() {
                 return Err(failure.into());
             }
-            thread::sleep(STEP_POLL);
+            thread::sleep(STEP_POLL_INTERVAL);
         }
         Ok(())
     }

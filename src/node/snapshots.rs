@@ -27,7 +27,7 @@ const MEMORY_CHECK_BYTES: u64 = 256 << 10;
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// A verified file can be sent for this long before it needs another verification.
-const VERIFIED_FOR: Duration = Duration::from_secs(60);
+const VERIFICATION_TTL: Duration = Duration::from_secs(60);
 
 pub(super) struct Files {
     snapshots: Snapshots,
@@ -78,7 +78,9 @@ impl SnapshotFiles for Files {
 
     fn verify(&self, id: [u8; 16]) -> Result<(), String> {
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if verified.is_some_and(|(file, at)| file == id && clock::monotonic() < at + VERIFIED_FOR) {
+        if verified
+            .is_some_and(|(file, at)| file == id && clock::monotonic() < at + VERIFICATION_TTL)
+        {
             return Ok(());
         }
         self.snapshots.verify(id, &mut |_bytes| true).map_err(|error| error.to_string())?;
@@ -104,7 +106,7 @@ pub(crate) fn receive<D: Disk>(
     let mut push =
         |record: &Placed<'_>| restore.push_placed(record).map_err(|error| error.to_string());
     let meta = snapshots.finish(id, &mut push).map_err(|error| error.to_string())?;
-    let machine = finish(restore, &meta)?;
+    let machine = finish_restore(restore, &meta)?;
     Ok((meta, Box::new(machine)))
 }
 
@@ -149,14 +151,14 @@ pub(crate) fn load<D: Disk>(
     match found.map_err(explain)? {
         None => Ok((None, Machine::new())),
         Some(meta) => {
-            let machine = finish(restore, &meta)?;
+            let machine = finish_restore(restore, &meta)?;
             Ok((Some(meta), machine))
         }
     }
 }
 
 /// Checks that the restored state has the index and level that its snapshot claims.
-fn finish(restore: Restore, meta: &SnapshotMeta) -> Result<Machine, String> {
+fn finish_restore(restore: Restore, meta: &SnapshotMeta) -> Result<Machine, String> {
     let machine = restore.finish().map_err(|error| error.to_string())?;
     if machine.applied_index() != meta.index {
         return Err(format!(

@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const REPORTS_PER_INTERVAL: u32 = 4;
 
 /// How long a send may block before the message is dropped.
-const SEND_TIME_MAX: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause between health checks before the node reports ready. The first turn runs within a tick.
 const HEALTH_PAUSE: Duration = Duration::from_millis(5);
@@ -31,11 +31,11 @@ const HEALTH_PAUSE: Duration = Duration::from_millis(5);
 const HEALTH_CHECKS_MAX: u32 = 400;
 
 /// Extends the start timeout by a minute, because loading a large queue can exceed any fixed limit.
-const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
+const EXTEND_START_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
 /// Extends the stop timeout, because SIGKILL would strand jobs or interrupt a repair. The message
 /// is repeated while the process is working.
-const STOPPING: &str = "EXTEND_TIMEOUT_USEC=360000000";
+const EXTEND_STOP_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=360000000";
 
 /// The connection to the service manager. Does nothing if there is none.
 pub(crate) struct Notifier(Option<Arc<Link>>);
@@ -65,7 +65,7 @@ impl Notifier {
     /// Reports that the process has started and a health check passes. This function must not wait
     /// for a leader, because starting nodes one at a time would then deadlock. From now on, the
     /// watchdog is fed whenever `probe` completes.
-    pub(crate) fn ready(&self, probe: Probe, mut is_healthy: impl FnMut() -> bool) {
+    pub(crate) fn notify_ready(&self, probe: Probe, mut is_healthy: impl FnMut() -> bool) {
         let Some(link) = &self.0 else { return };
         for _ in (0..HEALTH_CHECKS_MAX).take_while(|_| !is_healthy()) {
             std::thread::sleep(HEALTH_PAUSE);
@@ -74,15 +74,15 @@ impl Notifier {
         link.notify("READY=1\nSTATUS=running");
     }
 
-    pub(crate) fn stopping(&self) {
+    pub(crate) fn notify_stopping(&self) {
         let Some(link) = &self.0 else { return };
         link.notify("STOPPING=1\nSTATUS=stopping");
-        link.notify(STOPPING);
+        link.notify(EXTEND_STOP_TIMEOUT);
         link.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Shows why the start failed in `systemctl status`, even if restarts flood the journal.
-    pub(crate) fn failed(&self, why: &str) {
+    pub(crate) fn notify_failed(&self, why: &str) {
         self.0.iter().for_each(|link| link.notify(&format!("STATUS={}", why.replace('\n', " "))));
     }
 }
@@ -97,10 +97,10 @@ pub(super) fn has_manager() -> bool {
 }
 
 /// Extends the start timeout and sets the status, before a [`Notifier`] exists.
-pub(super) fn waiting(status: &str) {
+pub(super) fn notify_waiting(status: &str) {
     // `Notifier::start` logs an invalid socket name.
     if let Some(link) = manager_name().and_then(|name| Link::new(&name).ok()) {
-        link.notify(&format!("{LOADING}\nSTATUS={}", status.replace('\n', " ")));
+        link.notify(&format!("{EXTEND_START_TIMEOUT}\nSTATUS={}", status.replace('\n', " ")));
     }
 }
 
@@ -111,14 +111,14 @@ impl Link {
             None => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;
-        socket.set_write_timeout(Some(SEND_TIME_MAX))?;
+        socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         Ok(Self { socket, manager, probe: OnceLock::new(), is_stopping: AtomicBool::new(false) })
     }
 
     /// Sends the first message, and starts the notification thread.
     fn open(name: &OsStr) -> io::Result<Arc<Self>> {
         let link = Arc::new(Self::new(name)?);
-        link.notify(&format!("{LOADING}\nSTATUS=starting"));
+        link.notify(&format!("{EXTEND_START_TIMEOUT}\nSTATUS=starting"));
         let reporter = Arc::clone(&link);
         std::thread::Builder::new().name("notify".into()).spawn(move || reporter.report())?;
         Ok(link)
@@ -131,7 +131,7 @@ impl Link {
         loop {
             std::thread::sleep(pause);
             match self.probe.get() {
-                None => self.notify(LOADING),
+                None => self.notify(EXTEND_START_TIMEOUT),
                 Some(probe) => self.report_progress(probe, &mut probing, interval.is_some()),
             }
         }
@@ -154,7 +154,7 @@ impl Link {
                 self.notify("WATCHDOG=1");
             }
             if is_stopping {
-                self.notify(STOPPING);
+                self.notify(EXTEND_STOP_TIMEOUT);
             }
         }
         *probing = (has_watchdog || is_stopping).then(|| tasks::spawn_boxed(probe()));
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     /// Returns a link and the manager's end of it.
-    fn linked() -> (Link, UnixDatagram) {
+    fn link_pair() -> (Link, UnixDatagram) {
         let name = format!("raftq-watchdog-{}", fastrand::u64(..));
         let manager = SocketAddr::from_abstract_name(&name).unwrap();
         let inbox = UnixDatagram::bind_addr(&manager).unwrap();
@@ -189,9 +189,9 @@ mod tests {
 
     #[test]
     fn p2_ready_is_sent_only_after_a_health_check_has_passed() {
-        let (link, inbox) = linked();
+        let (link, inbox) = link_pair();
         let (mut checks, mut message) = (0, [0; 64]);
-        Notifier(Some(Arc::new(link))).ready(Box::new(|| async {}.boxed()), || {
+        Notifier(Some(Arc::new(link))).notify_ready(Box::new(|| async {}.boxed()), || {
             assert!(inbox.recv(&mut message).is_err(), "too early");
             checks += 1;
             checks == 3
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn p3_watchdog_is_fed_and_a_stop_extended_only_after_a_probe() {
-        let (link, inbox) = linked();
+        let (link, inbox) = link_pair();
         link.is_stopping.store(true, Ordering::Relaxed);
         let (pass, passes) = async_std::channel::unbounded();
         let probe: Probe = Box::new(move || {
@@ -227,7 +227,10 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(1));
                 report()
             });
-            assert_eq!(tries.find(|sent| !sent.is_empty()).unwrap(), ["WATCHDOG=1", STOPPING]);
+            assert_eq!(
+                tries.find(|sent| !sent.is_empty()).unwrap(),
+                ["WATCHDOG=1", EXTEND_STOP_TIMEOUT]
+            );
         }
     }
 }

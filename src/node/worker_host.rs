@@ -67,7 +67,7 @@ impl Host for NodeHost {
             && self.is_retired.load(Ordering::Relaxed);
         if matches!(request, Request::Heartbeat { .. }) {
             // The client would otherwise wait for a silent leader that the node has already left.
-            self.client.follow(self.shared.view.load().leader.as_ref());
+            self.client.set_leader_hint(self.shared.view.load().leader.as_ref());
         }
         let must_wait = needs_ready(&request) && !winds_down && !self.shared.view.load().ready;
         if must_wait || !self.announce(&request) {

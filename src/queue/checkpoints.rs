@@ -19,7 +19,7 @@ const RECORD_BYTES: u64 = 256;
 pub struct Checkpoints {
     records: Ordered<Arc<str>, Arc<Record>>,
     value_bytes: usize,
-    weight: u64,
+    accounted_bytes: u64,
     sum: Sum,
 }
 
@@ -33,7 +33,7 @@ pub(in crate::queue) struct Record {
 }
 
 impl Record {
-    pub(in crate::queue) fn weight(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         RECORD_BYTES + (self.saved.name.len() + self.saved.value.len()) as u64
     }
 
@@ -72,8 +72,8 @@ impl Checkpoints {
         (self.records.len(), self.value_bytes)
     }
 
-    pub(in crate::queue) fn weight(&self) -> u64 {
-        self.weight
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
+        self.accounted_bytes
     }
 
     pub(in crate::queue) fn hash(&self) -> [u8; 16] {
@@ -82,12 +82,12 @@ impl Checkpoints {
 
     fn put(&mut self, record: Record) {
         self.value_bytes += record.saved.value.len();
-        self.weight += record.weight();
+        self.accounted_bytes += record.accounted_bytes();
         self.sum.add(record.hash());
         if let Some(former) = self.records.insert(record.saved.name.as_str().into(), record.into())
         {
             self.value_bytes -= former.saved.value.len();
-            self.weight -= former.weight();
+            self.accounted_bytes -= former.accounted_bytes();
             self.sum.take(former.hash());
         }
     }
@@ -115,7 +115,7 @@ impl Job {
     }
 
     /// Wraps some of the job's checkpoints for a response.
-    pub(crate) fn listing(&self, checkpoints: Vec<Checkpoint>) -> Box<JobCheckpoints> {
+    pub(crate) fn to_listing(&self, checkpoints: Vec<Checkpoint>) -> Box<JobCheckpoints> {
         Box::new(JobCheckpoints { id: self.id, queue: self.queue.clone(), checkpoints })
     }
 

@@ -39,7 +39,7 @@ pub fn encode(stamped: &Stamped) -> Bytes {
 fn encode_any(stamped: &Stamped) -> Bytes {
     let mut bytes = Vec::with_capacity(64 + bodies_bytes(&stamped.command));
     let mut serializer = rmp_serde::Serializer::new(&mut bytes);
-    Form(stamped).serialize(&mut serializer).expect("a command fits MessagePack");
+    StampedForm(stamped).serialize(&mut serializer).expect("a command fits MessagePack");
     Bytes::from(bytes)
 }
 
@@ -71,18 +71,18 @@ pub fn decode(bytes: &Bytes) -> Result<Stamped, DecodeError> {
 }
 
 fn decode_any(bytes: &Bytes) -> Result<Stamped, DecodeError> {
-    unpack_seed(bytes, Structs::Either, StampedSeed { bytes }).map_err(DecodeError::of)
+    unpack_seed(bytes, Structs::Either, StampedSeed { bytes }).map_err(DecodeError::from_pack_error)
 }
 
 /// Decodes a value that fills `bytes` exactly.
 pub(in crate::queue) fn decode_value<'de, T: Deserialize<'de>>(
     bytes: &'de [u8],
 ) -> Result<T, DecodeError> {
-    unpack(bytes, Structs::Either).map_err(DecodeError::of)
+    unpack(bytes, Structs::Either).map_err(DecodeError::from_pack_error)
 }
 
 impl DecodeError {
-    fn of(error: PackError) -> Self {
+    fn from_pack_error(error: PackError) -> Self {
         if matches!(error, PackError::Trailing(_)) {
             Self::TrailingBytes
         } else {
@@ -92,19 +92,19 @@ impl DecodeError {
 }
 
 /// Serializes a stamped command.
-struct Form<'a>(&'a Stamped);
+struct StampedForm<'a>(&'a Stamped);
 
-impl Serialize for Form<'_> {
+impl Serialize for StampedForm<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut form = serializer.serialize_tuple(3)?;
         form.serialize_element(&self.0.now)?;
-        put(&mut form, &self.0.command)?;
+        write_command(&mut form, &self.0.command)?;
         form.end()
     }
 }
 
 /// Writes a command's code and argument.
-fn put<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(), F::Error> {
+fn write_command<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(), F::Error> {
     form.serialize_element(&command.code_and_name().0)?;
     #[expect(clippy::wildcard_enum_match_arm, reason = "other encodings are derived")]
     match command {
@@ -125,7 +125,7 @@ impl Serialize for OnBehalf<'_> {
         let mut form = serializer.serialize_tuple(4)?;
         form.serialize_element(&self.0.name)?;
         form.serialize_element(&self.0.token)?;
-        put(&mut form, self.1)?;
+        write_command(&mut form, self.1)?;
         form.end()
     }
 }
@@ -174,19 +174,23 @@ impl<'de> DeserializeSeed<'de> for StampedSeed<'_> {
 
 impl StampedSeed<'_> {
     /// Reads the argument of the command with this code.
-    fn command<'de, A: SeqAccess<'de>>(self, code: u8, seq: &mut A) -> Result<Command, A::Error> {
+    fn read_command<'de, A: SeqAccess<'de>>(
+        self,
+        code: u8,
+        seq: &mut A,
+    ) -> Result<Command, A::Error> {
         let jobs = || ListOf(NewJobSeed::new(self.bytes));
         let command = match code {
             SUBMIT_JOB => seq.next_element_seed(jobs())?.map(Command::SubmitJob),
             SUBMIT_ATOMIC => seq.next_element_seed(jobs())?.map(Command::SubmitAtomic),
             CHANGE_WORKER => {
-                let (worker, intake) = next(seq)?;
-                let intake = Intake::from_code(intake).ok_or_else(missing_intake)?;
+                let (worker, intake) = next_element(seq)?;
+                let intake = Intake::from_code(intake).ok_or_else(missing_intake_error)?;
                 Some(Command::ChangeWorker(worker, intake))
             }
             _ => Command::read(code, seq)?,
         };
-        command.ok_or_else(missing)
+        command.ok_or_else(missing_element_error)
     }
 }
 
@@ -209,9 +213,9 @@ impl<'de> Visitor<'de> for OnBehalfSeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Command, A::Error> {
-        let by = By { name: next(&mut seq)?, token: next(&mut seq)? };
-        let code = next(&mut seq)?;
-        Ok(Command::By(by, Box::new(self.0.command(code, &mut seq)?)))
+        let by = By { name: next_element(&mut seq)?, token: next_element(&mut seq)? };
+        let code = next_element(&mut seq)?;
+        Ok(Command::By(by, Box::new(self.0.read_command(code, &mut seq)?)))
     }
 }
 
@@ -223,24 +227,24 @@ impl<'de> Visitor<'de> for StampedSeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Stamped, A::Error> {
-        let now: Millis = next(&mut seq)?;
-        let command = match next::<u8, A>(&mut seq)? {
-            BY => seq.next_element_seed(OnBehalfSeed(self))?.ok_or_else(missing)?,
-            code => self.command(code, &mut seq)?,
+        let now: Millis = next_element(&mut seq)?;
+        let command = match next_element::<u8, A>(&mut seq)? {
+            BY => seq.next_element_seed(OnBehalfSeed(self))?.ok_or_else(missing_element_error)?,
+            code => self.read_command(code, &mut seq)?,
         };
         Ok(Stamped { now, command })
     }
 }
 
-fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(seq: &mut A) -> Result<T, A::Error> {
-    seq.next_element()?.ok_or_else(missing)
+fn next_element<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(seq: &mut A) -> Result<T, A::Error> {
+    seq.next_element()?.ok_or_else(missing_element_error)
 }
 
-fn missing_intake<E: serde::de::Error>() -> E {
+fn missing_intake_error<E: serde::de::Error>() -> E {
     E::custom("unknown worker intake mode")
 }
 
-fn missing<E: serde::de::Error>() -> E {
+fn missing_element_error<E: serde::de::Error>() -> E {
     E::custom("an element is missing")
 }
 
@@ -277,22 +281,23 @@ impl<'de> Visitor<'de> for &mut NewJobSeed<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<NewJob, A::Error> {
-        let id: JobId = next(&mut seq)?;
-        let queue = QueueName::new_or_shared(next(&mut seq)?, self.queue.as_ref())
+        let id: JobId = next_element(&mut seq)?;
+        let queue = QueueName::new_or_shared(next_element(&mut seq)?, self.queue.as_ref())
             .map_err(serde::de::Error::custom)?;
         self.queue = Some(queue.clone());
-        let body = match next::<BodyIn<'de>, A>(&mut seq)? {
-            BodyIn::Command(words) => Body::Command(words),
-            BodyIn::Payload(payload) => Body::Payload(self.bytes.slice_ref(payload)),
+        let body = match next_element::<DecodedBody<'de>, A>(&mut seq)? {
+            DecodedBody::Command(words) => Body::Command(words),
+            DecodedBody::Payload(payload) => Body::Payload(self.bytes.slice_ref(payload)),
         };
-        let options = seq.next_element::<Known>()?.map(|Known(options)| self.shared(options));
+        let options =
+            seq.next_element::<Known>()?.map(|Known(options)| self.share_options(options));
         Ok(NewJob { id, queue, body, options })
     }
 }
 
 impl NewJobSeed<'_> {
     /// Reuses the previous job's options if they equal `options`.
-    fn shared(&mut self, options: Options) -> Arc<Options> {
+    fn share_options(&mut self, options: Options) -> Arc<Options> {
         match &self.options {
             Some(former) if **former == options => Arc::clone(former),
             Some(_) | None => Arc::clone(self.options.insert(Arc::new(options))),
@@ -301,12 +306,12 @@ impl NewJobSeed<'_> {
 }
 
 /// A decoded body. The MessagePack type distinguishes a command from a payload.
-enum BodyIn<'de> {
+enum DecodedBody<'de> {
     Command(Vec<String>),
     Payload(&'de [u8]),
 }
 
-impl<'de> Deserialize<'de> for BodyIn<'de> {
+impl<'de> Deserialize<'de> for DecodedBody<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(BodyVisitor)
     }
@@ -315,22 +320,25 @@ impl<'de> Deserialize<'de> for BodyIn<'de> {
 struct BodyVisitor;
 
 impl<'de> Visitor<'de> for BodyVisitor {
-    type Value = BodyIn<'de>;
+    type Value = DecodedBody<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the words of a command, or the bytes of a payload")
     }
 
-    fn visit_borrowed_bytes<E: serde::de::Error>(self, bytes: &'de [u8]) -> Result<BodyIn<'de>, E> {
-        Ok(BodyIn::Payload(bytes))
+    fn visit_borrowed_bytes<E: serde::de::Error>(
+        self,
+        bytes: &'de [u8],
+    ) -> Result<DecodedBody<'de>, E> {
+        Ok(DecodedBody::Payload(bytes))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<BodyIn<'de>, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<DecodedBody<'de>, A::Error> {
         let mut words = Vec::new();
         while let Some(word) = seq.next_element()? {
             words.push(word);
         }
-        Ok(BodyIn::Command(words))
+        Ok(DecodedBody::Command(words))
     }
 }
 

@@ -57,19 +57,23 @@ pub(super) fn encode(stamped: &Stamped) -> Option<Bytes> {
 /// `bytes`. Consecutive jobs in the same queue share the queue name.
 pub(super) fn decode(bytes: &Bytes) -> Option<Stamped> {
     let mut reader = Reader::new(bytes);
-    fields(&mut reader, 3)?;
+    expect_fields(&mut reader, 3)?;
     let now = Millis(reader.unsigned().ok()?);
     let command = match reader.unsigned().ok()? {
-        SUBMIT => Command::SubmitJob(list(reader, |reader, jobs| job(reader, jobs, bytes))?),
-        ASSIGN => Command::AssignJob(list(reader, pair)?),
-        REPORT_BATCH => Command::BatchUpdateJobStatus(list(reader, |reader, _| report(reader))?),
+        SUBMIT => {
+            Command::SubmitJob(decode_list(reader, |reader, jobs| decode_job(reader, jobs, bytes))?)
+        }
+        ASSIGN => Command::AssignJob(decode_list(reader, decode_pair)?),
+        REPORT_BATCH => {
+            Command::BatchUpdateJobStatus(decode_list(reader, |reader, _| decode_report(reader))?)
+        }
         _ => return None,
     };
     Some(Stamped { now, command })
 }
 
 /// Decodes a list that ends the entry. `item` also receives the previous items.
-fn list<T>(
+fn decode_list<T>(
     mut reader: Reader<'_>,
     item: impl Fn(&mut Reader<'_>, &[T]) -> Option<T>,
 ) -> Option<Vec<T>> {
@@ -82,17 +86,17 @@ fn list<T>(
 }
 
 /// Reads the header of a struct that has exactly `count` fields.
-fn fields(reader: &mut Reader<'_>, count: usize) -> Option<()> {
+fn expect_fields(reader: &mut Reader<'_>, count: usize) -> Option<()> {
     (reader.array_head().ok()? == count).then_some(())
 }
 
-fn id(reader: &mut Reader<'_>) -> Option<JobId> {
+fn decode_id(reader: &mut Reader<'_>) -> Option<JobId> {
     reader.bytes().ok()?.try_into().ok().map(JobId)
 }
 
-fn job(reader: &mut Reader<'_>, previous: &[NewJob], entry: &Bytes) -> Option<NewJob> {
+fn decode_job(reader: &mut Reader<'_>, previous: &[NewJob], entry: &Bytes) -> Option<NewJob> {
     let fields = reader.array_head().ok().filter(|fields| matches!(fields, 3 | 4))?;
-    let (id, former) = (id(reader)?, previous.last());
+    let (id, former) = (decode_id(reader)?, previous.last());
     let queue = QueueName::new_or_shared(reader.str().ok()?, former.map(|it| &it.queue)).ok()?;
     let payload = entry.slice_ref(reader.bytes().ok()?);
     let mut options = None;
@@ -104,9 +108,9 @@ fn job(reader: &mut Reader<'_>, previous: &[NewJob], entry: &Bytes) -> Option<Ne
     Some(NewJob { id, queue, body: Body::Payload(payload), options })
 }
 
-fn pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
-    fields(reader, 3)?;
-    let (job, name) = (id(reader)?, reader.str().ok()?);
+fn decode_pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
+    expect_fields(reader, 3)?;
+    let (job, name) = (decode_id(reader)?, reader.str().ok()?);
     let mut recent = previous.iter().rev().take(RECENT_PAIRS).map(|pair| &pair.worker);
     let worker = match recent.find(|worker| worker.as_str() == name) {
         Some(worker) => worker.clone(),
@@ -115,10 +119,10 @@ fn pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
     Some(Pair { job, worker, incarnation: Incarnation(reader.unsigned().ok()?) })
 }
 
-fn report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
-    fields(reader, 3)?;
-    let (job, fence) = (id(reader)?, Fence(reader.unsigned().ok()?));
-    fields(reader, 5)?;
+fn decode_report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
+    expect_fields(reader, 3)?;
+    let (job, fence) = (decode_id(reader)?, Fence(reader.unsigned().ok()?));
+    expect_fields(reader, 5)?;
     let completed = reader.boolean().ok()?;
     let exit_code = match reader.nil().ok()? {
         true => None,

@@ -56,8 +56,8 @@ pub fn following(spec: &Spec, zone: &TimeZone, slot: Millis, after: Millis) -> O
         Spec::Fields(fields) => {
             let after = Timestamp::from_millisecond(i64::try_from(after.0).ok()?).ok()?;
             let next = match fields.each_hour {
-                true => by_hours(fields, zone, after),
-                false => by_clock(fields, zone, after),
+                true => next_by_elapsed_time(fields, zone, after),
+                false => next_by_wall_clock(fields, zone, after),
             };
             u64::try_from(next?.as_millisecond()).ok().map(Millis)
         }
@@ -65,14 +65,14 @@ pub fn following(spec: &Spec, zone: &TimeZone, slot: Millis, after: Millis) -> O
 }
 
 /// Maps each matching local time to one instant.
-fn by_clock(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn next_by_wall_clock(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     // Skip matches before `after`. Such matches occur just after the clock is set back. Just after
     // the clock was set back, some matching local times map to instants before `after`, so they are
     // skipped.
     let mut shown = zone.to_datetime(after);
     for _ in 0..REPEATED_MAX {
-        shown = next_shown(fields, shown)?;
-        let at = instant(zone, shown)?;
+        shown = next_local_time(fields, shown)?;
+        let at = to_instant(zone, shown)?;
         if at > after {
             return Some(at);
         }
@@ -82,7 +82,7 @@ fn by_clock(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timest
 
 /// Converts a local time to an instant. A repeated time gives the earlier instant, and a skipped
 /// time gives the first instant after the gap.
-fn instant(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
+fn to_instant(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
     match zone.to_ambiguous_timestamp(shown).offset() {
         AmbiguousOffset::Unambiguous { offset } => offset.to_timestamp(shown).ok(),
         AmbiguousOffset::Fold { before, .. } => before.to_timestamp(shown).ok(),
@@ -95,13 +95,13 @@ fn instant(zone: &TimeZone, shown: DateTime) -> Option<Timestamp> {
 }
 
 /// Finds the next instant whose local time matches, even if that local time is repeated.
-fn by_hours(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn next_by_elapsed_time(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     let mut from = after;
     let mut shown = zone.to_datetime(after);
     for _ in 0..CHANGES_MAX {
         let offset = zone.to_offset(from);
         let change = zone.following(from).next().map(|change| change.timestamp());
-        let next = next_shown(fields, shown).and_then(|at| offset.to_timestamp(at).ok());
+        let next = next_local_time(fields, shown).and_then(|at| offset.to_timestamp(at).ok());
         match (next, change) {
             (Some(next), Some(change)) if next >= change => {
                 // The UTC offset changes before the match, so continue from the local time after
@@ -116,7 +116,7 @@ fn by_hours(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timest
 }
 
 /// Returns the first matching time after `shown`, ignoring time zones.
-fn next_shown(fields: &Fields, shown: DateTime) -> Option<DateTime> {
+fn next_local_time(fields: &Fields, shown: DateTime) -> Option<DateTime> {
     let today = shown.date();
     if has_date(fields, today)
         && let Some(time) = next_time(fields, Some(shown.time()))

@@ -17,7 +17,7 @@ pub const DIGESTS_KEPT: usize = 64;
 const SEED: u64 = u64::from_le_bytes(*b"raftq 01");
 
 /// The size of the hash buffer. A job's record fits in it.
-const GATHERED_BYTES: usize = 256;
+const BUFFER_BYTES: usize = 256;
 
 /// Longer byte strings are replaced by their hash.
 const SHORT_BYTES_MAX: usize = 64;
@@ -79,7 +79,7 @@ impl Sum {
 /// than the hash itself. A full buffer is replaced by its hash.
 #[derive(Clone, Debug)]
 pub struct Fold {
-    gathered: [u8; GATHERED_BYTES],
+    buffer: [u8; BUFFER_BYTES],
     len: usize,
 }
 
@@ -87,7 +87,7 @@ impl Fold {
     #[must_use]
     #[inline]
     pub fn new(kind: u8) -> Self {
-        let mut fold = Self { gathered: [0; GATHERED_BYTES], len: 0 };
+        let mut fold = Self { buffer: [0; BUFFER_BYTES], len: 0 };
         fold.put(&[kind]);
         fold
     }
@@ -133,16 +133,16 @@ impl Fold {
 
     #[must_use]
     pub fn finish(&self) -> u128 {
-        hash(self.gathered.get(..self.len).unwrap_or_default())
+        hash(self.buffer.get(..self.len).unwrap_or_default())
     }
 
     /// Inlined because most fields are one word long, so a call would cost more than the copy.
     #[inline]
     fn put<const N: usize>(&mut self, value: &[u8; N]) -> &mut Self {
-        if self.len + N > GATHERED_BYTES {
-            self.begin_anew();
+        if self.len + N > BUFFER_BYTES {
+            self.compact();
         }
-        let room = self.gathered.get_mut(self.len..).and_then(<[u8]>::first_chunk_mut);
+        let room = self.buffer.get_mut(self.len..).and_then(<[u8]>::first_chunk_mut);
         *room.expect("a field fits in the hash buffer") = *value;
         self.len += N;
         self
@@ -150,11 +150,11 @@ impl Fold {
 
     /// Adds up to [`SHORT_BYTES_MAX`] bytes.
     fn put_short(&mut self, value: &[u8]) -> &mut Self {
-        if self.len + value.len() > GATHERED_BYTES {
-            self.begin_anew();
+        if self.len + value.len() > BUFFER_BYTES {
+            self.compact();
         }
         let end = self.len + value.len();
-        let room = self.gathered.get_mut(self.len..end);
+        let room = self.buffer.get_mut(self.len..end);
         room.expect("a field fits in the hash buffer").copy_from_slice(value);
         self.len = end;
         self
@@ -162,7 +162,7 @@ impl Fold {
 
     /// Replaces the buffer's contents with their hash.
     #[cold]
-    fn begin_anew(&mut self) {
+    fn compact(&mut self) {
         let so_far = self.finish().to_le_bytes();
         self.len = 0;
         self.put(&so_far);

@@ -18,13 +18,13 @@ pub(crate) struct EndedWork {
     pub(crate) what: What,
     /// The log time since the assignment, if the job was running.
     pub(crate) duration_ms: Option<u64>,
-    /// See [`Job::ended_waiting`].
+    /// See [`Job::ended_while_waiting`].
     pub(crate) was_waiting: bool,
 }
 
 impl EndedWork {
     /// Returns what a change of `job` ended, if anything. Of an array, only the elements count.
-    pub(in crate::queue) fn of(
+    pub(in crate::queue) fn from_change(
         change: &Change,
         job: &Job,
         calendar: &Calendar,
@@ -39,7 +39,7 @@ impl EndedWork {
                 meta: job.options().meta.clone(),
                 what: change.what,
                 duration_ms: run.map(|run| now.since(calendar.started_at(run))),
-                was_waiting: job.ended_waiting(),
+                was_waiting: job.ended_while_waiting(),
             }
         })
     }

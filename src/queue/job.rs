@@ -139,7 +139,7 @@ impl Ending {
 }
 
 /// Builds [`Ending::printed`] and [`Ending::layout_bytes`], dropping a layout that does not fit.
-pub(in crate::queue) fn printed(output: &[u8], layout: &Layout) -> (Box<[u8]>, u16) {
+pub(in crate::queue) fn pack_output(output: &[u8], layout: &Layout) -> (Box<[u8]>, u16) {
     match u16::try_from(layout.as_bytes().len()) {
         Ok(len @ 1..) if layout.fits(output.len()) => {
             ([output, layout.as_bytes()].concat().into(), len)
@@ -175,7 +175,7 @@ impl End {
         let surplus = verdict.output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let layout = if surplus == 0 { &verdict.layout } else { &verdict.layout.after(surplus) };
         let (printed, layout_bytes) =
-            printed(verdict.output.get(surplus..).unwrap_or_default(), layout);
+            pack_output(verdict.output.get(surplus..).unwrap_or_default(), layout);
         Self {
             status: if verdict.completed { Status::Completed } else { Status::Failed },
             reported: true,
@@ -183,7 +183,10 @@ impl End {
             printed,
             layout_bytes,
             output_cut: verdict.output_cut || surplus > 0,
-            error: verdict.error.as_deref().map(|error| Box::from(cut(error, ERROR_BYTES_MAX))),
+            error: verdict
+                .error
+                .as_deref()
+                .map(|error| Box::from(truncate(error, ERROR_BYTES_MAX))),
         }
     }
 
@@ -197,7 +200,7 @@ impl End {
             printed: Box::default(),
             layout_bytes: 0,
             output_cut: false,
-            error: Some(Box::from(cut(reason, ERROR_BYTES_MAX))),
+            error: Some(Box::from(truncate(reason, ERROR_BYTES_MAX))),
         }
     }
 
@@ -219,7 +222,7 @@ impl End {
 }
 
 /// Returns the longest prefix of at most `bytes_max` bytes.
-pub(in crate::queue) fn cut(text: &str, bytes_max: usize) -> &str {
+pub(in crate::queue) fn truncate(text: &str, bytes_max: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes_max)).unwrap_or(text)
 }
 
@@ -544,7 +547,7 @@ impl Job {
             waits_for: self.waits().count_ones(),
             members: self.members().copied(),
             interrupted: self.extra.as_ref().map_or(0, |extra| extra.interrupted),
-            past: self.past_views(whole),
+            past: self.attempt_views(whole),
             preview: None,
             body: None,
             layout: ending.map_or(Layout::NONE, Ending::layout),
@@ -558,7 +561,7 @@ impl Job {
         past.any(|past| past.fence == fence && past.reported)
     }
 
-    fn past_views(&self, whole: bool) -> Vec<AttemptView> {
+    fn attempt_views(&self, whole: bool) -> Vec<AttemptView> {
         let past = self.extra.iter().filter(|_| whole).flat_map(|extra| &extra.past);
         past.map(Past::view).collect()
     }
@@ -577,7 +580,9 @@ impl Job {
         let has_checkpoints = self.has_checkpoints() && !is_hidden;
         let options = self.options();
         let details = match self.asked() {
-            Some(_) => JobDetails { resources, ..JobDetails::of(options, self.attempts_used()) },
+            Some(_) => {
+                JobDetails { resources, ..JobDetails::from_options(options, self.attempts_used()) }
+            }
             None => JobDetails::NONE,
         };
         Attempt {
@@ -682,8 +687,8 @@ mod tests {
 
     #[test]
     fn error_is_cut_between_characters() {
-        assert_eq!(cut("aé", 2), "a");
-        assert_eq!(cut("aé", 3), "aé");
+        assert_eq!(truncate("aé", 2), "a");
+        assert_eq!(truncate("aé", 3), "aé");
     }
 
     #[test]

@@ -173,9 +173,9 @@ impl Extra {
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);
         let edges = u64::from(self.waits.count_ones()) * EDGE_BYTES;
         let constraints = self.constraints.as_ref().map_or(0, |_| CONSTRAINTS_BYTES);
-        let output = self.output.as_ref().map_or(0, |output| output.weight());
+        let output = self.output.as_ref().map_or(0, |output| output.accounted_bytes());
         let usage = self.usage.len() as u64 * USAGE_BYTES;
-        let checkpoints = self.checkpoints.as_ref().map_or(0, |it| it.weight());
+        let checkpoints = self.checkpoints.as_ref().map_or(0, |it| it.accounted_bytes());
         let records = past + progress + output + usage + checkpoints;
         EXTRA_BYTES + options + members + edges + constraints + records
     }

@@ -27,44 +27,49 @@ pub struct KeptOutput {
     content: Content,
 }
 
-fn content_of(bytes: &[u8]) -> Content {
+fn content_hash(bytes: &[u8]) -> Content {
     Content::of(Fold::new(b'o').bytes(bytes))
 }
 
 impl KeptOutput {
     /// Keeps reported output. A large output is shared with the report until it is on disk.
     pub(in crate::queue) fn new(output: &Bytes, layout: &Layout, is_cut: bool) -> Self {
-        Self::with(output, layout, is_cut, || Kept::payload(output))
+        Self::with_store(output, layout, is_cut, || Kept::payload(output))
     }
 
     /// Keeps output that was read from a snapshot. A large output is left in the file.
-    pub(in crate::queue) fn in_file(
+    pub(in crate::queue) fn from_file(
         output: &[u8],
         layout: &Layout,
         is_cut: bool,
         file: &Placed<'_>,
     ) -> Self {
-        Self::with(output, layout, is_cut, || Kept::payload_in(output, file))
+        Self::with_store(output, layout, is_cut, || Kept::payload_in(output, file))
     }
 
-    fn with(output: &[u8], layout: &Layout, is_cut: bool, store: impl FnOnce() -> Kept) -> Self {
+    fn with_store(
+        output: &[u8],
+        layout: &Layout,
+        is_cut: bool,
+        store: impl FnOnce() -> Kept,
+    ) -> Self {
         let is_large = output.len() > OUTPUT_BYTES_MAX;
         Self {
             bytes: if is_large { store() } else { Kept::Here(Arc::from(output)) },
             layout: if layout.fits(output.len()) { layout.clone() } else { Layout::NONE },
             is_cut,
-            content: content_of(output),
+            content: content_hash(output),
         }
     }
 
     /// Returns the output, and may block on a disk read. Returns `None` if the data on disk is
     /// damaged or was released.
     pub(crate) fn read(&self) -> Option<Bytes> {
-        self.bytes.whole(|bytes| content_of(bytes) == self.content).map(Whole::into_bytes)
+        self.bytes.whole(|bytes| content_hash(bytes) == self.content).map(Whole::into_bytes)
     }
 
     /// Returns the size for the byte limits.
-    pub(in crate::queue) fn weight(&self) -> u64 {
+    pub(in crate::queue) fn accounted_bytes(&self) -> u64 {
         KEPT_OUTPUT_BYTES + (self.bytes.len() + self.layout.memory()) as u64
     }
 
@@ -96,7 +101,7 @@ impl Job {
 
     /// Returns the length of the output if reading it may need the disk, and otherwise 0.
     pub(crate) fn stored_output_len(&self) -> usize {
-        self.stored(StoredPart::Output).map_or(0, |stored| stored.bytes())
+        self.stored_part(StoredPart::Output).map_or(0, |stored| stored.bytes())
     }
 
     /// Adds the kept output to a view, and may block on a disk read. Returns `None` if the output
@@ -108,7 +113,7 @@ impl Job {
     }
 
     /// Returns a part of the job if it is stored on disk.
-    pub(crate) fn stored(&self, part: StoredPart) -> Option<&Arc<Stored>> {
+    pub(crate) fn stored_part(&self, part: StoredPart) -> Option<&Arc<Stored>> {
         let kept = match part {
             StoredPart::Payload => &self.body,
             StoredPart::Output => &self.kept_output()?.bytes,
@@ -132,7 +137,7 @@ impl Job {
         match part {
             StoredPart::Payload => self.has_body(copy),
             StoredPart::Output => {
-                self.kept_output().is_some_and(|kept| kept.content == content_of(copy))
+                self.kept_output().is_some_and(|kept| kept.content == content_hash(copy))
             }
         }
     }
@@ -147,7 +152,7 @@ impl Machine {
     pub(crate) fn stored_parts(&self) -> impl Iterator<Item = (&Job, StoredPart, &Arc<Stored>)> {
         self.jobs.values().flat_map(|job| {
             let parts = [StoredPart::Payload, StoredPart::Output].into_iter();
-            parts.filter_map(move |part| Some((&**job, part, job.stored(part)?)))
+            parts.filter_map(move |part| Some((&**job, part, job.stored_part(part)?)))
         })
     }
 }

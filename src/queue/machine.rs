@@ -69,7 +69,7 @@ pub struct Machine {
     /// The next job's position in commit order.
     pub(in crate::queue) next_sequence: u64,
     /// The next finished job's position in finish order.
-    pub(in crate::queue) next_ending: u64,
+    pub(in crate::queue) next_finish_order: u64,
     /// Failed jobs that were purged by a limit, not by a user.
     pub(in crate::queue) dead_dropped: u64,
     /// The finish-order position and finish time of the oldest completed or cancelled job, as of
@@ -186,7 +186,7 @@ impl Machine {
             calendar: Calendar::default(),
             limits: Limits::default(),
             next_sequence: 1,
-            next_ending: 1,
+            next_finish_order: 1,
             dead_dropped: 0,
             oldest_finished: Memo::default(),
             jobs: Ordered::new(),
@@ -227,27 +227,29 @@ impl Machine {
         let mut events = Vec::new();
         // A date must not come due under the offset that this entry corrects.
         if !matches!(command.command, Command::ChangeClock(_)) {
-            self.fire(&mut events);
+            self.fire_timers(&mut events);
         }
         let outcome = if let Command::By(by, command) = &command.command {
             self.on_behalf_of(Some(by.clone()), |machine| {
                 match command.changed_jobs().iter().find(|id| machine.is_denied_command(**id)) {
                     Some(id) => Outcome::CommandDenied(*id),
-                    None => machine.carry_out(command, &mut events),
+                    None => machine.execute(command, &mut events),
                 }
             })
         } else {
-            self.carry_out(&command.command, &mut events)
+            self.execute(&command.command, &mut events)
         };
         self.dependencies.end_search();
         let is_mid_operation = self.advance_bulk(&mut events);
         if !is_mid_operation {
-            self.settle(&mut events);
+            self.process_notifications(&mut events);
         }
         self.record_cron_outcomes(&mut events);
         self.sweep_groups();
-        self.retain(events.iter().filter(|it| matches!(it, Event::Ended { .. })).count());
-        self.take_digest();
+        self.enforce_retention(
+            events.iter().filter(|it| matches!(it, Event::Ended { .. })).count(),
+        );
+        self.record_digest();
         self.assert_invariants();
         Applied { outcome, events, changes: self.take_changes() }
     }
@@ -275,7 +277,7 @@ impl Machine {
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm per command")]
-    fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
+    fn execute(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
         match command {
             Command::SubmitJob(jobs) => {
                 self.changes.reserve(jobs.len());
@@ -301,21 +303,21 @@ impl Machine {
                 Outcome::WorkerForgotten(self.forget_worker(worker, events))
             }
             Command::UpdateJobStatus(update) => {
-                Outcome::Updated(vec![self.report(update, NextStep::Usual, events)])
+                Outcome::Updated(vec![self.apply_report(update, NextStep::Usual, events)])
             }
             Command::BatchUpdateJobStatus(updates) => {
-                let each = updates.iter().map(|it| self.report(it, NextStep::Usual, events));
+                let each = updates.iter().map(|it| self.apply_report(it, NextStep::Usual, events));
                 Outcome::Updated(each.collect())
             }
             Command::ReportAttempts(reports) => {
                 let each = reports.iter().map(|it| {
-                    let outcome = self.report(&it.update, it.next, events);
+                    let outcome = self.apply_report(&it.update, it.next, events);
                     self.record_usage(it.update.job, it.update.fence, it.usage);
                     outcome
                 });
                 Outcome::Updated(each.collect())
             }
-            Command::NoteAttempt(note) => Outcome::ProgressNoted(self.note_attempt(note)),
+            Command::NoteAttempt(note) => Outcome::ProgressNoted(self.apply_attempt_note(note)),
             Command::RunNow(ids) => {
                 Outcome::JobsChanged(ids.iter().map(|id| self.run_now(*id)).collect())
             }
@@ -327,7 +329,10 @@ impl Machine {
             }
             Command::ReleaseJob(release) => Outcome::Released(self.release(release, events)),
             Command::WorkerLost(starts) => Outcome::Lost(
-                starts.iter().filter(|(worker, start)| self.lose(worker, *start, events)).count(),
+                starts
+                    .iter()
+                    .filter(|(worker, start)| self.mark_lost(worker, *start, events))
+                    .count(),
             ),
             Command::SetLimits(limits) => {
                 self.limits = *limits;
@@ -339,22 +344,20 @@ impl Machine {
                 Outcome::Ticked
             }
             Command::MoveCrons(moves) => {
-                moves.iter().for_each(|it| self.move_cron(it));
+                moves.iter().for_each(|it| self.reschedule_cron(it));
                 Outcome::Ticked
             }
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
-            Command::RetryJob(ids) => {
-                self.retry_unless_bare_array(ids, RetryMode::default(), events)
-            }
+            Command::RetryJob(ids) => self.retry_checking_arrays(ids, RetryMode::default(), events),
             Command::RetryJobIgnoringAfter(ids) => {
                 let mode = RetryMode { ignores_after: true, restarts: false };
-                self.retry_unless_bare_array(ids, mode, events)
+                self.retry_checking_arrays(ids, mode, events)
             }
             &Command::RestartJob(ref ids, ignores_after) => {
                 let mode = RetryMode { ignores_after, restarts: true };
-                self.retry_unless_bare_array(ids, mode, events)
+                self.retry_checking_arrays(ids, mode, events)
             }
             Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
                 ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
@@ -387,7 +390,7 @@ impl Machine {
             Command::ChangeWorker(worker, intake) => {
                 Outcome::WorkerChanged(self.change_worker(worker, *intake))
             }
-            Command::ReportProgress(report) => Outcome::ProgressNoted(self.note_progress(report)),
+            Command::ReportProgress(report) => Outcome::ProgressNoted(self.apply_progress(report)),
             Command::AddCron(add) => Outcome::CronAdded(self.add_cron(add)),
             Command::ChangeCron(name, change, next_ms) => {
                 Outcome::CronChanged(self.change_cron(name, *change, *next_ms, events))
@@ -397,7 +400,7 @@ impl Machine {
                 Outcome::CronsFired(each.collect())
             }
             Command::CloseBatch(callback) => Outcome::BatchClosed(self.close_batch(*callback)),
-            Command::ChangeKeys(change) => Outcome::KeysChanged(self.change_keys(change)),
+            Command::ChangeKeys(change) => Outcome::KeysChanged(self.change_tokens(change)),
             Command::StageJobs(part) => Outcome::Bulk(self.stage(part)),
             Command::RunStaged(run) => Outcome::Bulk(self.run_staged(*run)),
             Command::By(..) => unreachable!("`Command::By` cannot be nested"),
@@ -410,7 +413,7 @@ impl Machine {
     /// Panics if the level decreases or `index` does not follow the last applied index.
     pub fn apply_level(&mut self, index: Index, level: Level) {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
-        self.level_keys(level);
+        self.upgrade_tokens(level);
         self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
         // The level of a running cluster rises one step at a time, so this is a new cluster.
         if self.level == Level::FIRST && level >= Level::RESILIENCE {
@@ -431,7 +434,7 @@ impl Machine {
     /// Panics if `index` does not follow the last applied index.
     pub fn apply_noop(&mut self, index: Index) {
         self.advance(index);
-        self.take_digest();
+        self.record_digest();
     }
 
     fn advance(&mut self, index: Index) {
@@ -439,7 +442,7 @@ impl Machine {
         self.applied = index;
     }
 
-    fn take_digest(&mut self) {
+    fn record_digest(&mut self) {
         if !self.applied.0.is_multiple_of(DIGEST_EVERY) {
             return;
         }
@@ -499,7 +502,7 @@ impl Machine {
     }
 
     /// Returns the content hash of the job that was submitted with this id.
-    pub(in crate::queue) fn content(&self, id: JobId) -> Option<Content> {
+    pub(in crate::queue) fn content_hash(&self, id: JobId) -> Option<Content> {
         let kept = self.jobs.get(&id).map(|job| job.content);
         kept.or_else(|| self.forgotten.get(id).map(|forgotten| forgotten.content))
     }
@@ -530,13 +533,13 @@ impl Machine {
     /// excludes payloads on disk. Spares never count, because they yield their space.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
-        match self.counts_memory_alone() {
+        match self.counts_only_memory() {
             true => self.memory_bytes() - self.indexes.results().spare_memory_bytes(),
             false => self.bytes(),
         }
     }
 
-    fn counts_memory_alone(&self) -> bool {
+    fn counts_only_memory(&self) -> bool {
         self.level >= Level::STORED
     }
 
@@ -575,7 +578,7 @@ impl Machine {
 
     /// Returns whether adding this job would exceed the resident limit.
     pub(in crate::queue) fn is_full_for(&self, new: &NewJob) -> bool {
-        let stored = if self.counts_memory_alone() { job::stored_bytes_of(new) } else { 0 };
+        let stored = if self.counts_only_memory() { job::stored_bytes_of(new) } else { 0 };
         let weight = job::weight(new) - stored;
         self.resident_bytes().saturating_add(weight) > self.limits.resident_bytes_max
     }
@@ -584,7 +587,7 @@ impl Machine {
     /// unique key must be free or replaceable.
     #[must_use]
     pub fn is_new(&self, new: &NewJob) -> bool {
-        self.content(new.id).is_none()
+        self.content_hash(new.id).is_none()
             && new
                 .options
                 .as_ref()
@@ -611,7 +614,7 @@ impl Machine {
 
     #[must_use]
     pub fn rules(&self, queue: &QueueName) -> Option<&Rules> {
-        self.indexes.ruled_queue(queue)?.rules.as_deref()
+        self.indexes.queue_with_rules(queue)?.rules.as_deref()
     }
 
     #[must_use]
@@ -631,15 +634,17 @@ impl Machine {
         let sum = sum.wrapping_add(self.registry.sum()).wrapping_add(self.forgotten.sum());
         let sum = sum.wrapping_add(self.uniques.sum());
         let sum = sum.wrapping_add(self.dependencies.sum());
-        let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
-        let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
-        let sum = sum.wrapping_add(self.leases.sum()).wrapping_add(self.calendar.sum());
-        let sum = sum.wrapping_add(self.allocations.sum());
-        Digest(sum.wrapping_add(self.bulk.sum()).wrapping_add(self.scalars_record()))
+        let sum =
+            sum.wrapping_add(self.stopping.digest_sum()).wrapping_add(self.draining.digest_sum());
+        let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.digest_sum());
+        let sum =
+            sum.wrapping_add(self.leases.digest_sum()).wrapping_add(self.calendar.digest_sum());
+        let sum = sum.wrapping_add(self.allocations.digest_sum());
+        Digest(sum.wrapping_add(self.bulk.digest_sum()).wrapping_add(self.scalars_hash()))
     }
 
     /// Hashes the fields that belong to no other record.
-    fn scalars_record(&self) -> u128 {
+    fn scalars_hash(&self) -> u128 {
         let Limits {
             finished_count_max,
             finished_age_ms_max,
@@ -655,7 +660,7 @@ impl Machine {
             .index(self.applied)
             .millis(self.now)
             .u64(self.next_sequence)
-            .u64(self.next_ending)
+            .u64(self.next_finish_order)
             .u64(self.dead_dropped)
             .u64(self.crons_fired)
             .u64(finished_count_max)
@@ -688,12 +693,12 @@ impl Machine {
     ///
     /// # Panics
     /// If the job does not exist.
-    pub(in crate::queue) fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
+    pub(in crate::queue) fn change_job(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
         let slot = self.jobs.get_mut(&id).expect("the job being changed exists");
         self.indexes.leave(slot);
-        let (before, member) = (PriorState::of(slot), Member::of(slot));
+        let (before, member) = (PriorState::from_job(slot), Member::from_job(slot));
         let waited = slot.waits();
-        let was = ReaderState::of(slot);
+        let was = ReaderState::from_job(slot);
         let lease = self.leases.get(id);
         let is_attached = lease.is_none_or(|attempt| attempt.detachment.is_none());
         if slot.status == Status::Running
@@ -721,20 +726,25 @@ impl Machine {
             && let Some(grant) = self.allocations.grant_of(id)
             && (self.stopping.get(id).is_none() || is_planted(Bug::DeviceFreedOnCancel))
         {
-            self.registry.touch(&grant.worker);
+            self.registry.invalidate_room(&grant.worker);
             self.allocations.remove(id);
         }
         if waited != job.waits() {
-            self.dependencies.change(job, waited, job.waits());
+            self.dependencies.update_edges(job, waited, job.waits());
         }
-        if let Some(change) = before.change(job) {
-            self.ended_work.0.extend(EndedWork::of(&change, job, &self.calendar, self.now));
+        if let Some(change) = before.diff(job) {
+            self.ended_work.0.extend(EndedWork::from_change(
+                &change,
+                job,
+                &self.calendar,
+                self.now,
+            ));
             self.changes.push(change);
         }
-        let (now, sequence) = (ReaderState::of(job), job.sequence);
+        let (now, sequence) = (ReaderState::from_job(job), job.sequence);
         if was != now {
             self.relations.update_dependent(job);
-            self.reader_state_changed(id, was, now);
+            self.on_reader_state_change(id, was, now);
         }
         self.summarize_line_of(id, sequence);
     }
@@ -762,23 +772,23 @@ impl Machine {
             self.relations.add(&job);
         }
         self.submissions.add(&job);
-        let (id, state) = (job.id, ReaderState::of(&job));
+        let (id, state) = (job.id, ReaderState::from_job(&job));
         let former = self.jobs.insert(id, Arc::new(job));
         assert!(former.is_none(), "two jobs have the same id");
         if state.is_some() {
-            self.reader_state_changed(id, None, state);
+            self.on_reader_state_change(id, None, state);
         }
     }
 
     /// Finishes a job and notifies its waiters.
-    pub(in crate::queue) fn end(&mut self, id: JobId, end: End, events: &mut Vec<Event>) {
+    pub(in crate::queue) fn finish_job(&mut self, id: JobId, end: End, events: &mut Vec<Event>) {
         let status = end.status;
         assert!(status.is_final(), "{} is not a final status", status.as_str());
-        let order = self.next_ending;
+        let order = self.next_finish_order;
         let ending = end.at(order, self.wall());
-        self.next_ending += 1;
+        self.next_finish_order += 1;
         let (mut batch, mut is_of_cron) = (None, false);
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             job.status = status;
             job.ending = Some(Arc::new(ending));
             job.drop_kept_output();
@@ -788,7 +798,7 @@ impl Machine {
             self.ended_cron_jobs.push(EndedCronJob::new(id));
         }
         self.unlock_ended(id);
-        self.note_ended(id, status, order, batch);
+        self.schedule_notification(id, status, order, batch);
         events.push(Event::Ended { job: id, status });
     }
 }

@@ -50,10 +50,10 @@
 //! | `uniques` | the holder of each unique key |
 //! | `stopping`, `leases`, `allocations` | stopping attempts, long leases, and granted resources |
 //!
-//! **Change a job only inside `Machine::change`.** It removes the job from the indexes, makes the
-//! change, and adds the job again. That also updates the [`digest`], a hash by which nodes compare
-//! their states. The large collections are copy-on-write, so a snapshot or a long read works on a
-//! cheap clone in another thread.
+//! **Change a job only inside `Machine::change_job`.** It removes the job from the indexes, makes
+//! the change, and adds the job again. That also updates the [`digest`], a hash by which nodes
+//! compare their states. The large collections are copy-on-write, so a snapshot or a long read
+//! works on a cheap clone in another thread.
 
 pub mod apply;
 pub(crate) mod calendar;

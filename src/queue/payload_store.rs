@@ -17,7 +17,7 @@ pub const STORED_BYTES_MIN: usize = 4 << 10;
 pub const STORED_WEIGHT: u64 = 320;
 
 /// The length of the prefix that stays in memory, for lists.
-const START_BYTES: usize = 128;
+const PREFIX_BYTES: usize = 128;
 
 /// Keeps a file open.
 pub type Pinned = Arc<dyn Send + Sync>;
@@ -101,12 +101,12 @@ pub struct InRecord {
 /// location, and then release the old location.
 pub struct Stored {
     len: usize,
-    start: Box<[u8]>,
-    place: Mutex<Place>,
+    prefix: Box<[u8]>,
+    location: Mutex<Location>,
 }
 
 #[derive(Clone, Debug)]
-enum Place {
+enum Location {
     Memory(Bytes),
     Shelf(Arc<dyn Shelf>, u64),
 }
@@ -115,15 +115,15 @@ enum Place {
 #[derive(Debug)]
 pub struct Move {
     payload: Arc<Stored>,
-    from: Place,
+    from: Location,
 }
 
 impl Move {
     /// Moves the payload back to its previous location. Does nothing if the payload is no longer in
     /// `shelf`.
     pub fn undo(self, shelf: &Arc<dyn Shelf>) {
-        let mut place = self.payload.place();
-        if matches!(&*place, Place::Shelf(current, _) if Arc::ptr_eq(current, shelf)) {
+        let mut place = self.payload.location();
+        if matches!(&*place, Location::Shelf(current, _) if Arc::ptr_eq(current, shelf)) {
             *place = self.from;
         }
     }
@@ -136,54 +136,54 @@ impl fmt::Debug for Stored {
 }
 
 impl Stored {
-    fn new(payload: &[u8], place: Place) -> Self {
-        let start = payload.get(..START_BYTES).unwrap_or(payload);
-        Self { len: payload.len(), start: Box::from(start), place: Mutex::new(place) }
+    fn new(payload: &[u8], place: Location) -> Self {
+        let start = payload.get(..PREFIX_BYTES).unwrap_or(payload);
+        Self { len: payload.len(), prefix: Box::from(start), location: Mutex::new(place) }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.len
     }
 
-    fn place(&self) -> MutexGuard<'_, Place> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn location(&self) -> MutexGuard<'_, Location> {
+        self.location.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn move_to(&self, shelf: &Arc<dyn Shelf>, at: u64) {
-        let new = Place::Shelf(Arc::clone(shelf), at);
-        let old = std::mem::replace(&mut *self.place(), new);
+        let new = Location::Shelf(Arc::clone(shelf), at);
+        let old = std::mem::replace(&mut *self.location(), new);
         drop(old);
     }
 
     /// Like [`Stored::move_to`], but for a file that may still be abandoned.
     #[must_use]
     pub fn move_tentatively(self: Arc<Self>, shelf: &Arc<dyn Shelf>, at: u64) -> Move {
-        let from = std::mem::replace(&mut *self.place(), Place::Shelf(Arc::clone(shelf), at));
+        let from = std::mem::replace(&mut *self.location(), Location::Shelf(Arc::clone(shelf), at));
         Move { payload: self, from }
     }
 
     /// Replaces the in-memory copy with a disk location. A payload that is already on disk keeps
     /// its location, because a snapshot may outlive the log.
     pub fn let_go(&self, shelf: &Arc<dyn Shelf>, at: u64) {
-        let mut place = self.place();
-        if matches!(*place, Place::Memory(_)) {
-            let old = std::mem::replace(&mut *place, Place::Shelf(Arc::clone(shelf), at));
+        let mut place = self.location();
+        if matches!(*place, Location::Memory(_)) {
+            let old = std::mem::replace(&mut *place, Location::Shelf(Arc::clone(shelf), at));
             drop(place);
             drop(old);
         }
     }
 
-    pub(in crate::queue) fn shelf(&self) -> Option<Arc<dyn Shelf>> {
-        match &*self.place() {
-            Place::Memory(_) => None,
-            Place::Shelf(shelf, _) => Some(Arc::clone(shelf)),
+    pub(in crate::queue) fn payload_file(&self) -> Option<Arc<dyn Shelf>> {
+        match &*self.location() {
+            Location::Memory(_) => None,
+            Location::Shelf(shelf, _) => Some(Arc::clone(shelf)),
         }
     }
 
     fn in_memory(&self) -> Option<Bytes> {
-        match &*self.place() {
-            Place::Memory(bytes) => Some(bytes.clone()),
-            Place::Shelf(..) => None,
+        match &*self.location() {
+            Location::Memory(bytes) => Some(bytes.clone()),
+            Location::Shelf(..) => None,
         }
     }
 
@@ -191,9 +191,9 @@ impl Stored {
     fn read(&self, is_right: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
         let mut former: Option<(Arc<dyn Shelf>, u64)> = None;
         loop {
-            let (shelf, at) = match self.place().clone() {
-                Place::Memory(bytes) => return Some(bytes),
-                Place::Shelf(shelf, at) => (shelf, at),
+            let (shelf, at) = match self.location().clone() {
+                Location::Memory(bytes) => return Some(bytes),
+                Location::Shelf(shelf, at) => (shelf, at),
             };
             if former.is_some_and(|(old, place)| place == at && Arc::ptr_eq(&old, &shelf)) {
                 return None;
@@ -230,7 +230,7 @@ impl Kept {
     pub fn payload(bytes: &Bytes) -> Self {
         match bytes.len() {
             0..STORED_BYTES_MIN => Self::Here(Arc::from(bytes.as_ref())),
-            _ => Self::Stored(Arc::new(Stored::new(bytes, Place::Memory(bytes.clone())))),
+            _ => Self::Stored(Arc::new(Stored::new(bytes, Location::Memory(bytes.clone())))),
         }
     }
 
@@ -242,8 +242,8 @@ impl Kept {
             return Self::Here(Arc::from(bytes));
         }
         let place = match file.place_of(bytes) {
-            Some((shelf, at)) => Place::Shelf(shelf, at),
-            None => Place::Memory(Bytes::copy_from_slice(bytes)),
+            Some((shelf, at)) => Location::Shelf(shelf, at),
+            None => Location::Memory(Bytes::copy_from_slice(bytes)),
         };
         Self::Stored(Arc::new(Stored::new(bytes, place)))
     }
@@ -266,7 +266,7 @@ impl Kept {
     pub fn start(&self) -> &[u8] {
         match self {
             Self::Here(bytes) => bytes,
-            Self::Stored(stored) => &stored.start,
+            Self::Stored(stored) => &stored.prefix,
         }
     }
 
@@ -282,7 +282,10 @@ impl Kept {
     /// Returns whether the payload's file was released. The file is released only after the job is
     /// purged.
     pub(crate) fn is_released(&self) -> bool {
-        matches!(self, Self::Stored(stored) if stored.shelf().is_some_and(|it| it.is_released()))
+        matches!(
+            self,
+            Self::Stored(stored) if stored.payload_file().is_some_and(|it| it.is_released())
+        )
     }
 
     /// Returns the whole body, unless a disk read would be needed.

@@ -35,12 +35,12 @@ pub struct QueueCounts {
 
 impl QueueCounts {
     pub fn add(&mut self, job: &Job) {
-        *self.of(job) += 1;
+        *self.count_mut(job) += 1;
         self.held += u64::from(job.is_held());
     }
 
     pub fn take(&mut self, job: &Job) {
-        *self.of(job) -= 1;
+        *self.count_mut(job) -= 1;
         self.held -= u64::from(job.is_held());
     }
 
@@ -50,7 +50,7 @@ impl QueueCounts {
         (self.pending_commands + self.pending_payloads).saturating_sub(self.held)
     }
 
-    fn of(&mut self, job: &Job) -> &mut u64 {
+    fn count_mut(&mut self, job: &Job) -> &mut u64 {
         match (job.status, job.kind) {
             (Status::Pending, Kind::Command) => &mut self.pending_commands,
             (Status::Pending, Kind::Payload) => &mut self.pending_payloads,
@@ -252,11 +252,11 @@ impl Queue {
     /// Returns how many more jobs may start now.
     #[must_use]
     pub fn room(&self, now: Millis) -> u64 {
-        self.rules.as_ref().map_or(u64::MAX, |rules| rules.room(self.active(), now))
+        self.rules.as_ref().map_or(u64::MAX, |rules| rules.room(self.active_count(), now))
     }
 
     /// Returns how many attempts count toward the queue's limit.
-    pub(in crate::queue) fn active(&self) -> u64 {
+    pub(in crate::queue) fn active_count(&self) -> u64 {
         self.counts.running + self.stopping
     }
 
@@ -274,7 +274,7 @@ impl Queue {
         self.rules.as_ref().is_none_or(|rules| {
             rules.paused_ms.is_none()
                 && !rules.rests
-                && rules.limit.is_none_or(|limit| self.active() < u64::from(limit))
+                && rules.limit.is_none_or(|limit| self.active_count() < u64::from(limit))
         })
     }
 

@@ -20,10 +20,10 @@ pub(crate) struct StoredJobs {
 pub(in crate::queue) struct TaskCounts(Ordered<Arc<str>, StoredJobs>);
 
 impl TaskCounts {
-    pub(in crate::queue) fn enter(&mut self, job: &Job) {
+    pub(in crate::queue) fn add(&mut self, job: &Job) {
         let Some(task) = job.task() else { return };
         let add = |stored: &mut StoredJobs| {
-            *stored.counts.of_mut(job.status) += 1;
+            *stored.counts.count_mut(job.status) += 1;
             stored.retrying += u64::from(job.is_backing_off());
         };
         if let Some(stored) = self.0.get_mut(task) {
@@ -35,10 +35,10 @@ impl TaskCounts {
         }
     }
 
-    pub(in crate::queue) fn leave(&mut self, job: &Job) {
+    pub(in crate::queue) fn remove(&mut self, job: &Job) {
         let Some(task) = job.task() else { return };
         let stored = self.0.get_mut(task).expect("a job's task is indexed");
-        *stored.counts.of_mut(job.status) -= 1;
+        *stored.counts.count_mut(job.status) -= 1;
         stored.retrying -= u64::from(job.is_backing_off());
         if stored.counts.total() == 0 {
             self.0.remove(task);

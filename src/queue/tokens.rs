@@ -11,7 +11,7 @@ use crate::jobs::command::KeyOutcome;
 use crate::jobs::job::NewJob;
 use crate::queue::digest::Fold;
 use crate::queue::job::Kind;
-use crate::queue::job::cut;
+use crate::queue::job::truncate;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level, Millis, QueueName};
 
@@ -44,7 +44,7 @@ impl Token {
     }
 
     /// Returns the permissions that the token grants.
-    pub(crate) fn pass(&self) -> Pass {
+    pub(crate) fn to_pass(&self) -> Pass {
         let new = &self.new;
         Pass {
             name: new.name.as_str().into(),
@@ -172,7 +172,7 @@ impl Keys {
     }
 
     /// Applies a change and returns the new token state. A rejection returns the outcome instead.
-    pub(crate) fn changed(
+    pub(crate) fn with_change(
         &self,
         change: &KeyChange,
         level: Level,
@@ -245,7 +245,7 @@ impl Keys {
         self.tokens.is_empty()
     }
 
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum
     }
 
@@ -256,7 +256,7 @@ impl Keys {
 
 impl Machine {
     /// Updates the token state for a new level of the cluster.
-    pub(in crate::queue) fn level_keys(&mut self, level: Level) {
+    pub(in crate::queue) fn upgrade_tokens(&mut self, level: Level) {
         if level != self.level {
             self.keys = self.keys.at_level(self.level, level).into();
         }
@@ -287,23 +287,23 @@ impl Machine {
     /// Returns the command that a new job would replace, if `token` may not change that command.
     pub(crate) fn denied_replacement(&self, token: &Token, new: &NewJob) -> Option<JobId> {
         let options = new.options.as_ref().filter(|it| it.replace && !self.is_known(new.id))?;
-        self.to_replace(new, options)
+        self.jobs_to_replace(new, options)
             .ok()?
             .into_iter()
             .flatten()
             .find(|old| self.is_command_denied_to(token, *old))
     }
 
-    pub(in crate::queue) fn change_keys(&mut self, change: &KeyChange) -> KeyOutcome {
-        let next = match self.keys.changed(change, self.level, self.wall()) {
+    pub(in crate::queue) fn change_tokens(&mut self, change: &KeyChange) -> KeyOutcome {
+        let next = match self.keys.with_change(change, self.level, self.wall()) {
             Ok(next) => next,
             Err(outcome) => return outcome,
         };
         if next != *self.keys {
             self.keys = next.into();
             let words = change.in_words();
-            let error = Some(cut(&words, CHANGE_ERROR_BYTES_MAX).into());
-            self.note(Change { error, ..Change::new(What::KeysChanged) });
+            let error = Some(truncate(&words, CHANGE_ERROR_BYTES_MAX).into());
+            self.record_change(Change { error, ..Change::new(What::KeysChanged) });
         }
         KeyOutcome::Changed
     }
@@ -329,7 +329,7 @@ mod tests {
         let upgraded = founded(Level::MEMBERS).at_level(Level::MEMBERS, Level::ACCESS);
         assert!(!upgraded.is_foreign(id(1)), "it may have been revoked before the upgrade");
         let never_closed = Keys::default().at_level(Level::MEMBERS, Level::ACCESS);
-        let closed = never_closed.changed(&KeyChange::Required(true), Level::ACCESS, Millis(0));
+        let closed = never_closed.with_change(&KeyChange::Required(true), Level::ACCESS, Millis(0));
         assert!(closed.unwrap().is_foreign(id(1)));
     }
 

@@ -33,7 +33,7 @@ impl ApplyState {
         self.loaded.drain(..count).collect()
     }
 
-    pub(super) fn hash_essence<H: Hasher>(&self, into: &mut H) {
+    pub(super) fn hash_state<H: Hasher>(&self, into: &mut H) {
         let Self { read, loaded } = self;
         read.hash(into);
         hash_entries(loaded.iter(), into);
@@ -44,7 +44,7 @@ impl Raft {
     /// Returns the highest index that may be applied. An entry must be both committed and locally
     /// durable. Applying it earlier would be safe for the cluster, but a restart could then lose an
     /// applied entry.
-    pub(super) fn applicable(&self) -> Index {
+    pub(super) fn applicable_index(&self) -> Index {
         self.commit_index.min(self.disk.durable_index())
     }
 
@@ -56,7 +56,7 @@ impl Raft {
 
     /// Returns the next entry to apply, if its body is in memory.
     pub(super) fn next_to_apply(&self) -> Option<&Entry> {
-        self.applying.loaded.front().or_else(|| self.log.get(self.applied_index.next()))
+        self.apply_state.loaded.front().or_else(|| self.log.get(self.applied_index.next()))
     }
 
     /// Emits a bounded number of committed entries, from the last disk read or from memory. If the
@@ -64,14 +64,14 @@ impl Raft {
     pub(super) fn emit_committed(&mut self) {
         let next = self.applied_index.next();
         let most = Index(self.applied_index.0.saturating_add(self.config.apply_entries_max as u64));
-        let to = self.applicable().min(most);
+        let to = self.applicable_index().min(most);
         if to < next {
             return;
         }
         let bytes_max = self.config.apply_bytes_max;
-        let entries = match self.applying.loaded.is_empty() {
+        let entries = match self.apply_state.loaded.is_empty() {
             true => self.log.slice(next, to, bytes_max).unwrap_or_default(),
-            false => self.applying.take(to, bytes_max),
+            false => self.apply_state.take(to, bytes_max),
         };
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert_eq!(first.index, next, "gap in the entries to apply");
@@ -80,11 +80,11 @@ impl Raft {
     }
 
     fn read_to_apply(&mut self, applicable: Index) {
-        if self.applying.read.is_some() {
+        if self.apply_state.read.is_some() {
             return;
         }
-        let token = self.number();
-        self.applying.read = Some(token);
+        let token = self.next_number();
+        self.apply_state.read = Some(token);
         let most = Index(self.applied_index.0.saturating_add(PERSIST_ENTRIES_MAX as u64));
         self.out.read_log.push(ReadLog {
             token,
@@ -94,10 +94,10 @@ impl Raft {
         });
     }
 
-    pub(super) fn loaded_to_apply(&mut self, entries: Vec<Entry>) {
-        self.applying.read = None;
+    pub(super) fn on_entries_loaded(&mut self, entries: Vec<Entry>) {
+        self.apply_state.read = None;
         if self.are_current(&entries, self.applied_index.next()) {
-            self.applying.loaded = VecDeque::from(entries);
+            self.apply_state.loaded = VecDeque::from(entries);
         }
     }
 
@@ -119,12 +119,12 @@ impl Raft {
     pub(super) fn trim_window(&mut self) {
         let fed_from_disk = self.applied_index.next() < self.log.window_first();
         let overfull = self.log.window_bytes() > self.config.window_bytes_max;
-        let applied = self.applicable().min(self.applied_index);
-        let droppable = if fed_from_disk || overfull { self.applicable() } else { applied };
+        let applied = self.applicable_index().min(self.applied_index);
+        let droppable = if fed_from_disk || overfull { self.applicable_index() } else { applied };
         self.log.trim(droppable, self.config.window_entries_max, self.config.window_bytes_max);
         self.log.trim(applied, self.config.window_entries_max, WINDOW_APPLIED_BYTES_MAX);
-        if self.applied_index < self.applicable() && self.next_to_apply().is_none() {
-            self.read_to_apply(self.applicable());
+        if self.applied_index < self.applicable_index() && self.next_to_apply().is_none() {
+            self.read_to_apply(self.applicable_index());
         }
     }
 }

@@ -24,20 +24,20 @@ use crate::types::{Index, NodeId};
 /// Records whether each peer knew of a cluster at its latest handshake. A record remains after the
 /// peer disconnects.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Founding(BTreeMap<NodeId, bool>);
+pub(super) struct BootstrapPeers(BTreeMap<NodeId, bool>);
 
 impl Raft {
     /// Records whether a peer knows of a cluster. Ignored if this node's own log has a cluster id.
     pub fn met(&mut self, id: NodeId, knows_cluster: bool) {
         // The peer list lacks members that were added after bootstrap. If such a member reports a
         // cluster, this node still must not bootstrap.
-        let is_veto = knows_cluster && !self.founding.0.values().any(|knows| *knows);
+        let is_veto = knows_cluster && !self.bootstrap_peers.0.values().any(|knows| *knows);
         if (self.peer(id).is_none() && !is_veto) || self.knows_cluster() {
             return;
         }
-        let had_to_wait = !self.may_found();
-        self.founding.0.insert(id, knows_cluster);
-        match (self.role, self.may_found()) {
+        let had_to_wait = !self.may_bootstrap();
+        self.bootstrap_peers.0.insert(id, knows_cluster);
+        match (self.role, self.may_bootstrap()) {
             (Role::PreCandidate | Role::Candidate, false) => {
                 self.become_follower(self.hard.term, None);
             }
@@ -58,7 +58,7 @@ impl Raft {
         if self.knows_cluster() {
             return None;
         }
-        let words = &self.founding.0;
+        let words = &self.bootstrap_peers.0;
         Some(FoundingStatus {
             unheard: self
                 .peers
@@ -77,7 +77,7 @@ impl Raft {
     }
 
     /// Returns whether this node already has a cluster, or may help to bootstrap one.
-    pub(super) fn may_found(&self) -> bool {
+    pub(super) fn may_bootstrap(&self) -> bool {
         let is_free = |founding: &FoundingStatus| {
             founding.members.is_empty() && (founding.unheard.is_empty() || founding.ticks_left == 0)
         };
@@ -87,6 +87,6 @@ impl Raft {
     /// Returns whether the bootstrap rule allows voting for a candidate whose log ends at
     /// `last_index`.
     pub(super) fn may_elect(&self, last_index: Index) -> bool {
-        last_index > Index(0) || self.may_found()
+        last_index > Index(0) || self.may_bootstrap()
     }
 }

@@ -213,12 +213,12 @@ impl Configurations {
 
     /// Returns the newest configuration. A configuration becomes active when it is appended, even
     /// before it is committed.
-    pub(super) fn in_force(&self) -> &Configuration {
+    pub(super) fn active(&self) -> &Configuration {
         &self.0.back().expect("the list is never empty").1
     }
 
     /// Returns the index of the newest configuration.
-    pub(super) fn in_force_from(&self) -> Index {
+    pub(super) fn active_index(&self) -> Index {
         self.0.back().expect("the list is never empty").0
     }
 
@@ -232,7 +232,7 @@ impl Configurations {
     /// Panics if the configuration lowers the level. This version never writes such an entry, and
     /// the log's checksums rule out damage, so the entry indicates a bug.
     pub(super) fn append(&mut self, index: Index, configuration: Configuration) {
-        let (before, level) = (self.in_force().level, configuration.level);
+        let (before, level) = (self.active().level, configuration.level);
         assert!(level >= before, "the level falls from {before} to {level} at index {index}");
         self.0.push_back((index, configuration));
     }

@@ -10,9 +10,9 @@ use std::mem;
 use bytes::Bytes;
 
 use crate::raft::apply::ApplyState;
-use crate::raft::bootstrap::Founding;
+use crate::raft::bootstrap::BootstrapPeers;
 use crate::raft::configuration::{self, Configurations};
-use crate::raft::durability::{Disk, Held};
+use crate::raft::durability::{DeferredOutput, Disk};
 use crate::raft::effects::Effects;
 use crate::raft::flow::Flow;
 use crate::raft::follower::FollowerState;
@@ -34,7 +34,7 @@ pub use crate::raft::status::{
 };
 
 /// The largest initial value of a process's `ReadIndex` tokens.
-const QUESTION_FIRST_MAX: u64 = 1 << 62;
+const READ_TOKEN_FIRST_MAX: u64 = 1 << 62;
 
 /// One member of a Raft group. This type performs no I/O. Instead, its methods queue work that
 /// [`Raft::effects`] returns.
@@ -56,7 +56,7 @@ pub struct Raft {
     pub(super) hard: HardState,
     pub(super) leader: Option<NodeId>,
     /// When the leader's last message arrived.
-    pub(super) leader_seen: u64,
+    pub(super) leader_seen_at: u64,
     pub(super) election_deadline: u64,
     /// Until this time, the node lets others campaign first, because it has resigned.
     pub(super) resigned_until: u64,
@@ -73,20 +73,20 @@ pub struct Raft {
     pub(super) applied_index: Index,
     pub(super) snapshot_index: Index,
     pub(super) disk: Disk,
-    pub(super) held: Vec<Held>,
-    pub(super) following: FollowerState,
+    pub(super) held: Vec<DeferredOutput>,
+    pub(super) follower_state: FollowerState,
     pub(super) peers: Vec<Peer>,
-    pub(super) leading: LeaderState,
+    pub(super) leader_state: LeaderState,
     pub(super) flow: Flow,
     pub(super) reads: Reads,
-    pub(super) applying: ApplyState,
+    pub(super) apply_state: ApplyState,
     /// `None` if this node is intact.
     pub(super) healing: Option<Healing>,
     /// Used only while the log has no cluster id.
-    pub(super) founding: Founding,
+    pub(super) bootstrap_peers: BootstrapPeers,
     /// The counter from which read tokens and session numbers are taken.
-    pub(super) numbers: u64,
-    pub(super) refused_messages: u64,
+    pub(super) last_number: u64,
+    pub(super) rejected_messages: u64,
     /// What the next call of `effects` returns.
     pub(super) out: Effects,
 }
@@ -118,7 +118,7 @@ impl Raft {
             role: Role::Follower,
             hard: boot.hard_state,
             leader: None,
-            leader_seen: 0,
+            leader_seen_at: 0,
             election_deadline: 0,
             resigned_until: 0,
             pre_votes: BTreeMap::new(),
@@ -129,23 +129,23 @@ impl Raft {
             snapshot_index,
             disk: Disk::new(boot.hard_state, log.last_index()),
             held: Vec::new(),
-            following: FollowerState::default(),
+            follower_state: FollowerState::default(),
             peers: Vec::new(),
-            leading: LeaderState::default(),
+            leader_state: LeaderState::default(),
             flow: Flow::default(),
-            reads: Reads::new(rng.between(0, QUESTION_FIRST_MAX)),
-            healing: boot.healing.then(|| Healing::new(rng.between(0, QUESTION_FIRST_MAX))),
-            founding: Founding::default(),
+            reads: Reads::new(rng.between(0, READ_TOKEN_FIRST_MAX)),
+            healing: boot.healing.then(|| Healing::new(rng.between(0, READ_TOKEN_FIRST_MAX))),
+            bootstrap_peers: BootstrapPeers::default(),
             rng,
-            applying: ApplyState::default(),
-            numbers: 0,
-            refused_messages: 0,
+            apply_state: ApplyState::default(),
+            last_number: 0,
+            rejected_messages: 0,
             out: Effects::default(),
             config,
             log,
             configurations,
         };
-        raft.follow_configuration();
+        raft.apply_configuration();
         if let Some(meta) = &boot.snapshot {
             raft.reconcile(meta);
         }
@@ -186,7 +186,7 @@ impl Raft {
     #[cfg(feature = "server")]
     pub(crate) fn ticks_until_due(&self) -> u64 {
         let due = match self.role {
-            Role::Leader => self.leader_due(),
+            Role::Leader => self.next_heartbeat_at(),
             Role::Follower if self.leader.is_some() && !self.is_healing() => {
                 Some(self.election_deadline)
             }
@@ -199,7 +199,7 @@ impl Raft {
     /// ignored.
     pub fn step(&mut self, from: NodeId, message: Message) {
         if !self.admits(from, None, &message) || message.term().0 > PEER_NUMBER_MAX {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         match message {
@@ -241,7 +241,7 @@ impl Raft {
                 self.on_read_index(from, term, token);
             }
             Message::ReadIndex { term, token, healing: true } => {
-                self.on_healing_question(from, term, token);
+                self.on_healing_request(from, term, token);
             }
             Message::ReadIndexReply { term, token, index } => {
                 self.on_read_index_reply(from, term, token, index);
@@ -264,7 +264,7 @@ impl Raft {
         let first = self.log.last_index().next();
         self.log.reserve(data.len());
         for data in data {
-            self.append_own(kind, data);
+            self.append_as_leader(kind, data);
         }
         Ok(first)
     }
@@ -287,7 +287,7 @@ impl Raft {
     pub fn effects_unapplied(&mut self) -> Option<Effects> {
         self.issue_reads();
         if self.role == Role::Leader {
-            self.answer_witnesses();
+            self.respond_to_healing_nodes();
             self.replicate();
         }
         self.acknowledge();
@@ -298,7 +298,7 @@ impl Raft {
     /// Returns whether more entries can be applied now, by calling [`Raft::effects`] again.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        self.applied_index < self.applicable() && self.next_to_apply().is_some()
+        self.applied_index < self.applicable_index() && self.next_to_apply().is_some()
     }
 
     /// Returns whether a leader has room for more submits. Submits may use only seven eighths of
@@ -308,7 +308,7 @@ impl Raft {
     pub fn has_room(&self) -> bool {
         let most = |bound: usize| bound - bound / 8;
         self.uncommitted_entries() < most(self.config.uncommitted_entries_max)
-            && self.leading.uncommitted_bytes < most(self.config.uncommitted_bytes_max)
+            && self.leader_state.uncommitted_bytes < most(self.config.uncommitted_bytes_max)
     }
 
     /// Returns whether the disk is busy while entries are uncommitted. A new entry would then have
@@ -347,10 +347,10 @@ impl Raft {
             window_bytes: self.log.window_bytes(),
             snapshot_index: self.snapshot_index,
             uncommitted_entries: self.uncommitted_entries(),
-            uncommitted_bytes: self.leading.uncommitted_bytes,
-            transferring: self.leading.transfer.map(|transfer| transfer.to),
+            uncommitted_bytes: self.leader_state.uncommitted_bytes,
+            transferring: self.leader_state.transfer.map(|transfer| transfer.to),
             own_term_committed: self.own_term_committed(),
-            refused_messages: self.refused_messages,
+            refused_messages: self.rejected_messages,
             healing: self.healing(),
             peers: Vec::new(),
         }
@@ -403,26 +403,26 @@ impl Raft {
     /// then, a leader does not know which entries are committed (Ongaro thesis §6.4).
     #[must_use]
     pub fn own_term_committed(&self) -> bool {
-        self.role == Role::Leader && self.commit_index >= self.leading.first_index
+        self.role == Role::Leader && self.commit_index >= self.leader_state.first_index
     }
 
     /// Returns whether this node is the leader and has applied the first entry of its term. The
     /// state machine has then received all entries of earlier leaders.
     #[must_use]
     pub fn own_term_applied(&self) -> bool {
-        self.role == Role::Leader && self.applied_index >= self.leading.first_index
+        self.role == Role::Leader && self.applied_index >= self.leader_state.first_index
     }
 
     /// Returns the active configuration: the newest in the log, committed or not.
     #[must_use]
     pub fn configuration(&self) -> &Configuration {
-        self.configurations.in_force()
+        self.configurations.active()
     }
 
     /// Returns the index of the entry or snapshot that holds the active configuration.
     #[must_use]
     pub fn configuration_index(&self) -> Index {
-        self.configurations.in_force_from()
+        self.configurations.active_index()
     }
 
     /// Returns the newest committed configuration.
@@ -493,8 +493,8 @@ impl Raft {
     }
 
     /// Counts an invalid message.
-    pub(super) fn refuse(&mut self) {
-        self.refused_messages += 1;
+    pub(super) fn count_invalid_message(&mut self) {
+        self.rejected_messages += 1;
     }
 
     pub(super) fn peer(&self, id: NodeId) -> Option<&Peer> {
@@ -506,9 +506,9 @@ impl Raft {
     }
 
     /// Returns a number that this process has not used before.
-    pub(super) fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Appends an entry in memory. A configuration entry takes effect immediately.
@@ -518,23 +518,23 @@ impl Raft {
     /// leader over a verified stream. An invalid entry therefore means that some node writes
     /// entries that this version cannot use.
     pub(super) fn append(&mut self, entry: Entry) {
-        self.take_configuration(&entry);
+        self.adopt_configuration(&entry);
         self.log.append(entry);
     }
 
     /// Like `append`, for several entries.
     pub(super) fn extend(&mut self, entries: Vec<Entry>) {
-        entries.iter().for_each(|entry| self.take_configuration(entry));
+        entries.iter().for_each(|entry| self.adopt_configuration(entry));
         self.log.extend(entries);
     }
 
-    fn take_configuration(&mut self, entry: &Entry) {
+    fn adopt_configuration(&mut self, entry: &Entry) {
         match entry.kind {
             EntryKind::Noop | EntryKind::Command => {}
             EntryKind::Configuration => match configuration::decode(&entry.data) {
                 Ok(configuration) => {
                     self.configurations.append(entry.index, configuration);
-                    self.follow_configuration();
+                    self.apply_configuration();
                 }
                 Err(error) => panic!("invalid configuration entry {}: {error}", entry.index),
             },
@@ -545,7 +545,7 @@ impl Raft {
     pub(super) fn commit_to(&mut self, index: Index) {
         assert!(index <= self.log.last_index(), "commit index {index} is past the end of the log");
         if index > self.commit_index {
-            self.note_committed(index);
+            self.record_committed(index);
             self.commit_index = index;
         }
     }
@@ -556,7 +556,7 @@ impl Raft {
 fn boot_configurations(boot: &Boot) -> Configurations {
     let mut configurations = match &boot.snapshot {
         Some(meta) => Configurations::new(meta.index, meta.configuration.clone()),
-        None => Configurations::new(Index(0), bootstrap(boot)),
+        None => Configurations::new(Index(0), initial_configuration(boot)),
     };
     let reach = boot.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
     for (index, configuration) in &boot.configurations {
@@ -569,7 +569,7 @@ fn boot_configurations(boot: &Boot) -> Configurations {
 
 /// Returns the initial configuration from the command line. If the log lists different initial
 /// members, the log takes precedence. The returned voters then have no directories.
-fn bootstrap(boot: &Boot) -> Configuration {
+fn initial_configuration(boot: &Boot) -> Configuration {
     match boot.configurations.first() {
         Some((_, logged))
             if boot.configuration.cluster.is_unknown()

@@ -18,7 +18,7 @@ const SYNCS_VALID_TICKS: u64 = 60_000 / TICK_MS;
 
 /// Output that waits until the term and vote are durable.
 #[derive(Clone, Debug)]
-pub(super) enum Held {
+pub(super) enum DeferredOutput {
     Message(NodeId, Message),
     /// A response to a snapshot offer.
     Offer(NodeId, Index, Offer),
@@ -106,7 +106,7 @@ impl Disk {
         self.reset = Some(meta.clone());
     }
 
-    pub(super) fn hash_essence<H: Hasher>(&self, names: &impl Names, into: &mut H) {
+    pub(super) fn hash_state<H: Hasher>(&self, names: &impl Names, into: &mut H) {
         let Self {
             durable_hard,
             written_hard,
@@ -156,7 +156,7 @@ impl Raft {
             self.finish_healing();
         }
         if self.is_hard_durable() {
-            self.release_held();
+            self.flush_deferred();
         }
         let sync_ticks = self.now - batch.since;
         self.disk.recent_ticks.rotate_left(1);
@@ -166,7 +166,7 @@ impl Raft {
         if self.role == Role::Leader {
             self.advance_commit();
         } else if has_voted && self.is_hard_durable() && self.leader.is_none() {
-            self.vote_synced(sync_ticks);
+            self.on_vote_synced(sync_ticks);
         }
     }
 
@@ -195,28 +195,28 @@ impl Raft {
 
     /// Sends a message as soon as the current term and vote are durable. Held messages are dropped
     /// when the term changes, because they would arrive stale.
-    pub(super) fn post(&mut self, to: NodeId, message: Message) {
+    pub(super) fn send_when_durable(&mut self, to: NodeId, message: Message) {
         if self.is_hard_durable() {
             self.out.send.push((to, message));
         } else if self.held.len() < HELD_MAX {
-            self.held.push(Held::Message(to, message));
+            self.held.push(DeferredOutput::Message(to, message));
         }
     }
 
     /// Responds to a snapshot offer as soon as the current term and vote are durable.
-    pub(super) fn post_offer(&mut self, to: NodeId, index: Index, offer: Offer) {
+    pub(super) fn respond_to_offer(&mut self, to: NodeId, index: Index, offer: Offer) {
         if self.is_hard_durable() {
             self.out.offers.push((to, index, offer));
         } else if self.held.len() < HELD_MAX {
-            self.held.push(Held::Offer(to, index, offer));
+            self.held.push(DeferredOutput::Offer(to, index, offer));
         }
     }
 
-    fn release_held(&mut self) {
+    fn flush_deferred(&mut self) {
         for held in self.held.drain(..) {
             match held {
-                Held::Message(to, message) => self.out.send.push((to, message)),
-                Held::Offer(to, index, offer) => self.out.offers.push((to, index, offer)),
+                DeferredOutput::Message(to, message) => self.out.send.push((to, message)),
+                DeferredOutput::Offer(to, index, offer) => self.out.offers.push((to, index, offer)),
             }
         }
     }
@@ -226,8 +226,8 @@ impl Raft {
         self.disk.reset(meta);
         self.log.reset(meta);
         self.configurations.reset(meta);
-        self.follow_configuration();
-        self.applying = crate::raft::apply::ApplyState::default();
+        self.apply_configuration();
+        self.apply_state = crate::raft::apply::ApplyState::default();
         self.commit_index = meta.index;
         self.applied_index = meta.index;
         self.snapshot_index = meta.index;

@@ -19,7 +19,7 @@ impl Raft {
         // needs this timeout.
         if !self.is_voter
             && self.leader.is_some()
-            && self.now - self.leader_seen > self.config.liveness_ticks
+            && self.now - self.leader_seen_at > self.config.liveness_ticks
         {
             self.become_follower(self.hard.term, None);
         }
@@ -49,7 +49,7 @@ impl Raft {
 
     /// Continues an election once this node's vote is durable, after a sync of `sync_ticks`. The
     /// election timeout starts when other nodes have had as long for their votes.
-    pub(super) fn vote_synced(&mut self, sync_ticks: u64) {
+    pub(super) fn on_vote_synced(&mut self, sync_ticks: u64) {
         self.reset_election_timer();
         if !is_planted(Bug::ElectionIgnoresSyncs) {
             let allowance = sync_ticks.min(self.config.disk_hung_ticks / 2);
@@ -69,7 +69,7 @@ impl Raft {
             && !self.is_healing()
             && !self.is_disk_hung()
             && !self.disk.has_reset()
-            && self.may_found()
+            && self.may_bootstrap()
     }
 
     pub(super) fn reset_election_timer(&mut self) {
@@ -81,7 +81,7 @@ impl Raft {
     /// Sends a message to the other voters.
     pub(super) fn broadcast(&mut self, message: &Message) {
         let others: Vec<NodeId> = self.voting_peers().map(|peer| peer.id).collect();
-        others.into_iter().for_each(|to| self.post(to, message.clone()));
+        others.into_iter().for_each(|to| self.send_when_durable(to, message.clone()));
     }
 
     /// Requests votes in a new term. The requests are sent once the term and vote are durable.
@@ -148,7 +148,7 @@ impl Raft {
             // A node whose disk has hung would be unable to cast the real vote.
             && !self.is_disk_hung();
         let term = if granted { term } else { self.hard.term };
-        self.post(from, Message::PreVoteReply { term, granted });
+        self.send_when_durable(from, Message::PreVoteReply { term, granted });
     }
 
     /// Handles a pre-vote response. If a denial has a later term, this node adopts that term.
@@ -197,7 +197,7 @@ impl Raft {
             // keep other nodes from campaigning.
             self.reset_election_timer();
         }
-        self.post(from, Message::VoteReply { term: self.hard.term, granted });
+        self.send_when_durable(from, Message::VoteReply { term: self.hard.term, granted });
     }
 
     /// Handles a vote response. A response with a later term never counts as a vote.
@@ -233,7 +233,7 @@ impl Raft {
     /// Returns whether this node is the leader or has a live leader. A leader is live if anything
     /// has arrived from it within the minimum election timeout.
     fn has_live_leader(&self) -> bool {
-        let silence = self.now.saturating_sub(self.leader_heard());
+        let silence = self.now.saturating_sub(self.last_leader_contact());
         self.role == Role::Leader
             || (self.leader.is_some() && silence < self.config.election_ticks_min)
     }
@@ -286,6 +286,6 @@ impl Raft {
         self.pre_votes.clear();
         self.votes.clear();
         self.held.clear();
-        self.following = FollowerState::default();
+        self.follower_state = FollowerState::default();
     }
 }

@@ -16,7 +16,7 @@
 use std::hash::{Hash, Hasher};
 
 use crate::raft::core::{Raft, Role};
-use crate::raft::durability::Held;
+use crate::raft::durability::DeferredOutput;
 use crate::raft::message::{Entry, HardState, Message, SnapshotMeta};
 use crate::raft::peer::Peer;
 use crate::types::{NodeId, Term};
@@ -116,7 +116,7 @@ impl Raft {
             role,
             hard,
             leader,
-            leader_seen: _,
+            leader_seen_at: _,
             election_deadline: _,
             resigned_until: _,
             pre_votes,
@@ -129,18 +129,18 @@ impl Raft {
             snapshot_index,
             disk,
             held,
-            following,
+            follower_state,
             peers,
-            leading,
+            leader_state,
             flow: _,
             reads,
-            applying,
+            apply_state,
             healing,
             // This field matters only before bootstrap. In a model check, every node already has a
             // cluster.
-            founding: _,
-            numbers: _,
-            refused_messages: _,
+            bootstrap_peers: _,
+            last_number: _,
+            rejected_messages: _,
             out: _,
         } = self;
         role.hash(into);
@@ -151,39 +151,41 @@ impl Raft {
         };
         (pre_votes.iter().fold(0, mark), votes.iter().fold(0, mark), now < votes_due).hash(into);
         (commit_index, applied_index, snapshot_index).hash(into);
-        log.hash_essence(into);
-        disk.hash_essence(names, into);
+        log.hash_state(into);
+        disk.hash_state(names, into);
         // Held messages are released together, and the order of a broadcast depends on the original
         // ids. So group the messages by renamed recipient.
-        let mut waiting: Vec<&Held> = held.iter().collect();
+        let mut waiting: Vec<&DeferredOutput> = held.iter().collect();
         waiting.sort_by_key(|held| match held {
-            Held::Message(to, _) | Held::Offer(to, _, _) => names.node(*to),
+            DeferredOutput::Message(to, _) | DeferredOutput::Offer(to, _, _) => names.node(*to),
         });
         waiting.len().hash(into);
         for held in waiting {
             match held {
-                Held::Message(to, message) => {
+                DeferredOutput::Message(to, message) => {
                     hash_message(self.config.id, *to, message, names, into);
                 }
-                Held::Offer(to, index, offer) => (names.node(*to), index, offer).hash(into),
+                DeferredOutput::Offer(to, index, offer) => {
+                    (names.node(*to), index, offer).hash(into)
+                }
             }
         }
         let session = |number| names.session(hard.term, self.config.id, number);
-        following.hash_essence(*now, session, into);
-        reads.hash_essence(names, into);
-        applying.hash_essence(into);
+        follower_state.hash_state(*now, session, into);
+        reads.hash_state(names, into);
+        apply_state.hash_state(into);
         healing.is_some().hash(into);
         if let Some(healing) = healing {
-            healing.hash_essence(into);
+            healing.hash_state(into);
         }
         if *role == Role::Leader {
             // Only a leader uses the peer state, and a new term resets it.
-            leading.hash_essence(names, into);
+            leader_state.hash_state(names, into);
             let mut peers: Vec<&Peer> = peers.iter().collect();
             peers.sort_by_key(|peer| names.node(peer.id));
             for peer in peers {
                 let session = names.session(hard.term, peer.id, peer.session);
-                peer.hash_essence(session, into);
+                peer.hash_state(session, into);
             }
         }
     }
@@ -192,12 +194,12 @@ impl Raft {
     /// [`session_of`].
     pub fn each_session(&self, mut tell: impl FnMut(Term, NodeId, u64)) {
         let (term, own) = (self.hard.term, self.config.id);
-        tell(term, own, self.following.session());
+        tell(term, own, self.follower_state.session());
         if self.role == Role::Leader {
             self.peers.iter().for_each(|peer| tell(term, peer.id, peer.session));
         }
         for held in &self.held {
-            if let Held::Message(to, message) = held
+            if let DeferredOutput::Message(to, message) = held
                 && let Some((term, follower, session)) = session_of(own, *to, message)
             {
                 tell(term, follower, session);

@@ -16,7 +16,7 @@ const WINDOW_BYTES_MIN: usize = 512 << 10;
 const WINDOW_TICKS: u64 = 500 / TICK_MS;
 
 /// A link is backed up while it carries this fraction of the smallest window: 16 KiB.
-const BACKED_UP_PART: usize = 32;
+const BACKED_UP_DIVISOR: usize = 32;
 
 /// A voter that is this far behind needs time to catch up.
 const LAGGING_TICKS: u64 = 1_000 / TICK_MS;
@@ -43,7 +43,7 @@ impl Default for Flow {
 }
 
 impl Flow {
-    pub(super) fn committed(&mut self, bytes: usize, now: u64) {
+    pub(super) fn record_commit(&mut self, bytes: usize, now: u64) {
         self.recent_bytes = self.recent_bytes(now) + bytes as u64;
         self.committed_at = now;
         self.committed.add(bytes as u64, now);
@@ -56,7 +56,7 @@ impl Flow {
     /// Returns whether a message to this peer may have to wait for entries. One small entry is
     /// enough if the link cannot carry it.
     pub(super) fn is_backed_up(&self, peer: &Peer) -> bool {
-        let is_large = peer.inflight_bytes * BACKED_UP_PART >= self.window_bytes_min;
+        let is_large = peer.inflight_bytes * BACKED_UP_DIVISOR >= self.window_bytes_min;
         let is_overdue = peer.inflight_bytes > 0 && peer.lag.ticks >= LAGGING_TICKS;
         (is_large || is_overdue) && !is_planted(Bug::HeartbeatsQueue)
     }
@@ -96,11 +96,11 @@ impl Raft {
     /// earlier ones. `drafted_bytes` are about to be proposed.
     pub(crate) fn is_congested(&self, drafted_bytes: usize) -> bool {
         let window = self.flow.recent_bytes(self.now).max(self.flow.window_bytes_min as u64);
-        (self.leading.uncommitted_bytes + drafted_bytes) as u64 >= window
+        (self.leader_state.uncommitted_bytes + drafted_bytes) as u64 >= window
     }
 
     pub(crate) fn uncommitted_bytes(&self) -> usize {
-        self.leading.uncommitted_bytes
+        self.leader_state.uncommitted_bytes
     }
 
     pub(crate) fn committed_bytes_per_s(&self) -> u64 {
@@ -114,12 +114,12 @@ impl Raft {
         let lacks_much = |peer: &Peer| {
             peer.inflight_bytes >= self.flow.window_bytes_min
                 || peer.read.is_some()
-                || matches!(peer.feed, ReplicationMode::Snapshot(_))
+                || matches!(peer.mode, ReplicationMode::Snapshot(_))
         };
         let is_lagging = move |peer: &&Peer| {
             peer.lag.ticks >= LAGGING_TICKS
                 && lacks_much(peer)
-                && self.responds(peer)
+                && self.has_recent_response(peer)
                 && !peer.progress.is_stalled()
                 && self.configuration().member(peer.id).is_some_and(|it| !it.is_observer)
         };
@@ -154,7 +154,7 @@ impl Raft {
     /// On a leader, returns the highest index that every advancing follower has or is being sent.
     /// A follower that stays behind for [`CATCH_UP_TICKS_MAX`] no longer counts.
     pub(crate) fn needed_by_followers(&self) -> Option<Index> {
-        let needed = |peer: &Peer| match peer.feed {
+        let needed = |peer: &Peer| match peer.mode {
             ReplicationMode::Snapshot(Transfer::Running | Transfer::Sent { .. }) => {
                 Some(peer.offered_index)
             }
@@ -165,14 +165,14 @@ impl Raft {
         };
         let is_catching_up = |peer: &&Peer| {
             self.role == Role::Leader
-                && self.now - peer.contact <= self.config.liveness_ticks
+                && self.now - peer.responded_at <= self.config.liveness_ticks
                 && peer.lag.ticks < CATCH_UP_TICKS_MAX
         };
         self.peers.iter().filter(is_catching_up).filter_map(needed).min()
     }
 
     pub(crate) fn is_sending_snapshot(&self) -> bool {
-        self.peers.iter().any(|peer| peer.feed == ReplicationMode::Snapshot(Transfer::Running))
+        self.peers.iter().any(|peer| peer.mode == ReplicationMode::Snapshot(Transfer::Running))
     }
 
     pub(crate) fn snapshot_index(&self) -> Index {
@@ -187,11 +187,11 @@ impl Raft {
     /// Sends a follower the snapshot instead of entries. Returns `false` if the snapshot has
     /// nothing new for it.
     pub(crate) fn replace_log_of(&mut self, id: NodeId) -> bool {
-        let (session, snapshot_index) = (self.number(), self.snapshot_index);
+        let (session, snapshot_index) = (self.next_number(), self.snapshot_index);
         let Some(peer) = self.peer_mut(id).filter(|it| it.match_index < snapshot_index) else {
             return false;
         };
-        if peer.feed == ReplicationMode::Replicate {
+        if peer.mode == ReplicationMode::Replicate {
             peer.await_snapshot(session);
         }
         true
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn window_follows_the_commit_rate() {
         let mut flow = Flow::default();
-        (1..=1000).for_each(|tick| flow.committed(10_000, tick));
+        (1..=1000).for_each(|tick| flow.record_commit(10_000, tick));
         let expected = 10_000 * WINDOW_TICKS;
         assert!((expected - 100..=expected).contains(&flow.recent_bytes(1000)));
         assert_eq!(flow.recent_bytes(1000 + WINDOW_TICKS), 0);

@@ -71,7 +71,7 @@ impl FollowerState {
         self.session
     }
 
-    pub(super) fn hash_essence<H: Hasher>(
+    pub(super) fn hash_state<H: Hasher>(
         &self,
         now: u64,
         rename: impl Fn(u64) -> u64,
@@ -101,7 +101,7 @@ impl Raft {
     /// Handles `AppendEntries` (Raft paper, Figure 2).
     pub(super) fn on_append(&mut self, from: NodeId, append: Append) {
         if !append.is_well_formed() {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         if append.term < self.hard.term {
@@ -112,7 +112,7 @@ impl Raft {
             self.reject(from, &append, Index(0), Term(0));
             return;
         }
-        if !self.follow(from, append.term) {
+        if !self.accept_leader(from, append.term) {
             return;
         }
         // Up to the commit index, this log matches the log of every leader (Leader Completeness). A
@@ -123,9 +123,9 @@ impl Raft {
             self.accept(append);
         } else if is_committed {
             // A valid leader never conflicts with a committed entry.
-            self.refuse();
+            self.count_invalid_message();
         } else {
-            let (hint_index, hint_term) = self.hint(append.prev_index, append.prev_term);
+            let (hint_index, hint_term) = self.conflict_hint(append.prev_index, append.prev_term);
             self.reject(from, &append, hint_index, hint_term);
         }
     }
@@ -135,29 +135,33 @@ impl Raft {
     /// time of the last tick.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node has links"))]
     pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks, now: Ticks) {
-        let at = (self.now + at.0).saturating_sub(now.0).min(self.leader_seen + ARRIVAL_TICKS_MAX);
-        if self.role == Role::Follower && self.leader == Some(from) && at > self.leader_heard() {
-            self.election_deadline += at - self.leader_heard();
-            self.following.arrived_at = at;
+        let at =
+            (self.now + at.0).saturating_sub(now.0).min(self.leader_seen_at + ARRIVAL_TICKS_MAX);
+        if self.role == Role::Follower
+            && self.leader == Some(from)
+            && at > self.last_leader_contact()
+        {
+            self.election_deadline += at - self.last_leader_contact();
+            self.follower_state.arrived_at = at;
         }
     }
 
     /// Returns when anything last arrived from the leader. That can be after the last tick.
-    pub(super) fn leader_heard(&self) -> u64 {
-        self.leader_seen.max(self.following.arrived_at)
+    pub(super) fn last_leader_contact(&self) -> u64 {
+        self.leader_seen_at.max(self.follower_state.arrived_at)
     }
 
     /// Accepts `from` as the leader of the current or a later term. Returns false if that term
     /// already has another leader.
-    fn follow(&mut self, from: NodeId, term: Term) -> bool {
+    fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         let another = self.leader.is_some_and(|leader| leader != from);
         if term == self.hard.term && another {
-            self.refuse();
+            self.count_invalid_message();
             return false;
         }
         self.become_follower(term, Some(from));
         self.record_leader_while_healing(from);
-        (self.leader_seen, self.following.arrived_at) = (self.now, 0);
+        (self.leader_seen_at, self.follower_state.arrived_at) = (self.now, 0);
         self.reset_election_timer();
         let now = self.now;
         if let Some(peer) = self.peer_mut(from) {
@@ -170,7 +174,7 @@ impl Raft {
     fn accept(&mut self, append: Append) {
         let (is_heartbeat, last_index) = (append.entries.is_empty(), append.last_index());
         if !self.merge(append.entries) {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         // Commit only the entries that this message showed to match. The rest of the log may be
@@ -183,7 +187,7 @@ impl Raft {
         let commit_index = append.commit_index.min(verified);
         let commit_moved = commit_index > self.commit_index;
         self.commit_to(commit_index);
-        let following = &mut self.following;
+        let following = &mut self.follower_state;
         following.verified_index = following.verified_index.max(last_index);
         if append.session < following.session {
             return;
@@ -245,15 +249,15 @@ impl Raft {
         self.log.truncate_from(from);
         self.disk.truncate_from(from);
         self.configurations.truncate_from(from);
-        self.follow_configuration();
+        self.apply_configuration();
     }
 
     /// Returns the highest index at which this log could match the leader's log. The leader has
     /// `prev_term` at `prev_index`, so a matching entry cannot have a higher index or term.
-    fn hint(&self, prev_index: Index, prev_term: Term) -> (Index, Term) {
+    fn conflict_hint(&self, prev_index: Index, prev_term: Term) -> (Index, Term) {
         // Committed entries always match.
         let committed = || Some((self.commit_index, self.log.term_at(self.commit_index)?));
-        let found = self.log.last_at_most(prev_index, prev_term);
+        let found = self.log.last_with_term_at_most(prev_index, prev_term);
         let found = found.filter(|(index, _)| *index >= self.commit_index);
         found.or_else(committed).expect("the term of the committed entry is known")
     }
@@ -262,8 +266,8 @@ impl Raft {
         let prev_index = append.prev_index;
         let outcome = AppendOutcome::Rejected { prev_index, hint_index, hint_term };
         let (session, round) = (append.session, append.round);
-        let (term, healing) = (self.hard.term, self.healing_number());
-        self.post(to, Message::AppendReply { term, outcome, session, round, healing });
+        let (term, healing) = (self.hard.term, self.healing_token());
+        self.send_when_durable(to, Message::AppendReply { term, outcome, session, round, healing });
     }
 
     /// Acknowledges all new messages with a single response, if one is needed. The response covers
@@ -271,13 +275,13 @@ impl Raft {
     /// acknowledges heartbeats in the meantime, so that a slow disk does not look like a dead node.
     pub(super) fn acknowledge(&mut self) {
         let Some(leader) = self.leader.filter(|_| self.role == Role::Follower) else { return };
-        let match_index = self.following.verified_index.min(self.disk.durable_index());
-        let is_due = self.following.must_ack || match_index > self.following.sent_match;
-        if !is_due || self.following.session == 0 || !self.is_hard_durable() {
+        let match_index = self.follower_state.verified_index.min(self.disk.durable_index());
+        let is_due = self.follower_state.must_ack || match_index > self.follower_state.sent_match;
+        if !is_due || self.follower_state.session == 0 || !self.is_hard_durable() {
             return;
         }
-        let healing = self.healing_number();
-        let following = &mut self.following;
+        let healing = self.healing_token();
+        let following = &mut self.follower_state;
         following.must_ack = false;
         following.sent_match = following.sent_match.max(match_index);
         following.sent_round = following.round;
@@ -295,22 +299,22 @@ impl Raft {
     /// Handles a snapshot offer, even as a candidate (Raft paper §7).
     pub(super) fn on_offer(&mut self, from: NodeId, term: Term, meta: &SnapshotMeta) {
         if !self.is_plausible(meta) || meta.term > term {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         if term < self.hard.term {
-            self.post_offer(from, meta.index, Offer::Stale(self.hard.term));
+            self.respond_to_offer(from, meta.index, Offer::Stale(self.hard.term));
             return;
         }
-        if !self.follow(from, term) {
+        if !self.accept_leader(from, term) {
             return;
         }
         let is_held = meta.index <= self.commit_index || self.has_entry(meta);
         if is_held {
-            self.catch_up_with(meta);
+            self.skip_snapshot(meta);
         }
         let offer = if is_held { Offer::Held } else { Offer::Wanted };
-        self.post_offer(from, meta.index, offer);
+        self.respond_to_offer(from, meta.index, offer);
     }
 
     /// Handles a received snapshot whose file is durable and verified. A snapshot beyond the commit
@@ -323,7 +327,7 @@ impl Raft {
         let conflicts = meta.index <= self.commit_index
             && self.log.term_at(meta.index).is_some_and(|term| term != meta.term);
         if !is_known || is_of_future || conflicts {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         if self.role == Role::Leader {
@@ -331,12 +335,12 @@ impl Raft {
             return;
         }
         if meta.index <= self.commit_index || self.has_entry(meta) {
-            self.catch_up_with(meta);
+            self.skip_snapshot(meta);
             return;
         }
         self.become_follower(self.hard.term, self.leader);
         self.reset_log(meta);
-        self.following.verified_index = meta.index;
+        self.follower_state.verified_index = meta.index;
         self.out.install = Some(meta.clone());
     }
 
@@ -355,11 +359,11 @@ impl Raft {
 
     /// Handles a snapshot that this node does not need. The snapshot still proves that the entries
     /// in it are committed.
-    fn catch_up_with(&mut self, meta: &SnapshotMeta) {
+    fn skip_snapshot(&mut self, meta: &SnapshotMeta) {
         self.commit_to(meta.index.max(self.commit_index));
-        let verified = self.following.verified_index.max(meta.index);
-        self.following.verified_index = verified.max(self.commit_index);
-        self.following.must_ack = true;
+        let verified = self.follower_state.verified_index.max(meta.index);
+        self.follower_state.verified_index = verified.max(self.commit_index);
+        self.follower_state.must_ack = true;
     }
 }
 
@@ -377,7 +381,7 @@ mod tests {
         let cluster = ClusterId([1; 16]);
         let boot = Boot::empty(Configuration { cluster, voters, ..Configuration::default() });
         let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
-        assert!(raft.follow(NodeId(1), Term(1)));
+        assert!(raft.accept_leader(NodeId(1), Term(1)));
         raft
     }
 

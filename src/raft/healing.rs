@@ -85,7 +85,7 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId, Term};
 
 /// The lowest token of a healing request. Reads use lower tokens.
-const HEALING_QUESTION_MIN: u64 = 1 << 63;
+const HEALING_TOKEN_MIN: u64 = 1 << 63;
 
 /// The progress of a healing node.
 #[derive(Clone, Debug)]
@@ -93,56 +93,67 @@ pub(super) struct Healing {
     /// The token of this process's request.
     token: u64,
     /// When the request was last sent, and in which term.
-    asked: Option<(u64, Term)>,
+    requested_at: Option<(u64, Term)>,
     /// When the other nodes were last polled.
-    polled: Option<u64>,
+    polled_at: Option<u64>,
     /// When each intact node last responded.
-    whole: BTreeMap<NodeId, u64>,
+    intact_nodes: BTreeMap<NodeId, u64>,
     /// The last time that this node had a leader or reached enough intact nodes for an election.
     last_progress_at: u64,
     /// The index in the leader's response, which this node must reach.
-    goal: Option<Index>,
+    target_index: Option<Index>,
 }
 
 impl Healing {
     /// `rng` is a random number that becomes this process's token.
     pub(super) fn new(rng: u64) -> Self {
         Self {
-            token: HEALING_QUESTION_MIN | rng,
-            asked: None,
-            polled: None,
-            whole: BTreeMap::new(),
+            token: HEALING_TOKEN_MIN | rng,
+            requested_at: None,
+            polled_at: None,
+            intact_nodes: BTreeMap::new(),
             last_progress_at: 0,
-            goal: None,
+            target_index: None,
         }
     }
 
     /// The set of intact nodes is omitted, because it affects only the status shown to operators.
-    pub(super) fn hash_essence<H: Hasher>(&self, into: &mut H) {
-        let Self { token, asked, polled, whole: _, last_progress_at: _, goal } = self;
-        (token, asked.map(|(_, term)| term), polled.is_some(), goal).hash(into);
+    pub(super) fn hash_state<H: Hasher>(&self, into: &mut H) {
+        let Self {
+            token,
+            requested_at,
+            polled_at,
+            intact_nodes: _,
+            last_progress_at: _,
+            target_index,
+        } = self;
+        (token, requested_at.map(|(_, term)| term), polled_at.is_some(), target_index).hash(into);
     }
 
     /// Returns how many intact nodes responded in the last `ticks`.
-    fn whole(&self, now: u64, ticks: u64) -> usize {
-        self.whole.values().filter(|last_contact| now - **last_contact <= ticks).count()
+    fn intact_count(&self, now: u64, ticks: u64) -> usize {
+        self.intact_nodes.values().filter(|last_contact| now - **last_contact <= ticks).count()
     }
 }
 
 /// A healing request whose entry the leader has not committed yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Witness {
-    pub(super) of: NodeId,
+pub(super) struct HealingRequest {
+    pub(super) from: NodeId,
     token: u64,
     /// The entry appended for the request (E).
     index: Index,
 }
 
 /// Hashes a leader's pending healing requests, at most one per peer, ordered by renamed id.
-pub(super) fn hash_witnesses<H: Hasher>(witnesses: &[Witness], names: &impl Names, into: &mut H) {
+pub(super) fn hash_healing_requests<H: Hasher>(
+    witnesses: &[HealingRequest],
+    names: &impl Names,
+    into: &mut H,
+) {
     let mut waiting: Vec<(u8, u64, Index)> = witnesses
         .iter()
-        .map(|Witness { of, token, index }| (names.node(*of), *token, *index))
+        .map(|HealingRequest { from, token, index }| (names.node(*from), *token, *index))
         .collect();
     waiting.sort_unstable();
     waiting.hash(into);
@@ -157,7 +168,7 @@ impl Raft {
     }
 
     /// Returns the token that marks this process's acknowledgements while it heals.
-    pub(super) fn healing_number(&self) -> Option<u64> {
+    pub(super) fn healing_token(&self) -> Option<u64> {
         self.healing.as_ref().map(|healing| healing.token)
     }
 
@@ -167,9 +178,9 @@ impl Raft {
         let healing = self.healing.as_ref()?;
         Some(HealingStatus {
             others: self.voting_peers().count(),
-            whole: healing.whole(self.now, self.config.liveness_ticks),
+            whole: healing.intact_count(self.now, self.config.liveness_ticks),
             needed: majority(self.configuration().voters.len()),
-            goal: healing.goal,
+            goal: healing.target_index,
             is_hopeless: self.now - healing.last_progress_at >= HEALING_PATIENCE_TICKS,
         })
     }
@@ -180,30 +191,30 @@ impl Raft {
         let now = self.now;
         let needed = majority(self.configuration().voters.len());
         let Some(healing) = &mut self.healing else { return };
-        if healing.whole(now, self.config.liveness_ticks) >= needed {
+        if healing.intact_count(now, self.config.liveness_ticks) >= needed {
             healing.last_progress_at = now;
         }
-        if healing.polled.is_none_or(|at| now >= at + HEALING_POLL_TICKS) {
-            healing.polled = Some(now);
+        if healing.polled_at.is_none_or(|at| now >= at + HEALING_POLL_TICKS) {
+            healing.polled_at = Some(now);
             // A pre-vote for term 0 changes nothing and is never granted. An intact node responds
             // with its term. If that term is later, this node adopts it.
             let poll = Message::PreVote { term: Term(0), last_index: Index(0), last_term: Term(0) };
             self.broadcast(&poll);
         }
-        self.ask_for_goal();
+        self.request_target_index();
     }
 
-    fn ask_for_goal(&mut self) {
+    fn request_target_index(&mut self) {
         let (now, term) = (self.now, self.hard.term);
         let (Role::Follower, Some(leader)) = (self.role, self.leader) else { return };
         let Some(healing) = &mut self.healing else { return };
         let is_due = healing
-            .asked
+            .requested_at
             .is_none_or(|(at, asked_in)| now >= at + HEALING_ASK_TICKS || asked_in != term);
-        if healing.goal.is_none() && is_due {
-            healing.asked = Some((now, term));
+        if healing.target_index.is_none() && is_due {
+            healing.requested_at = Some((now, term));
             let token = healing.token;
-            self.post(leader, Message::ReadIndex { term, token, healing: true });
+            self.send_when_durable(leader, Message::ReadIndex { term, token, healing: true });
         }
     }
 
@@ -211,7 +222,7 @@ impl Raft {
     pub(super) fn record_intact_node(&mut self, from: NodeId) {
         let now = self.now;
         if let Some(healing) = &mut self.healing {
-            healing.whole.insert(from, now);
+            healing.intact_nodes.insert(from, now);
         }
     }
 
@@ -227,10 +238,10 @@ impl Raft {
 
     /// Handles the current leader's response to the healing request. Returns false if the token
     /// belongs to another request.
-    pub(super) fn take_goal(&mut self, token: u64, index: Option<Index>) -> bool {
+    pub(super) fn accept_target_index(&mut self, token: u64, index: Option<Index>) -> bool {
         match &mut self.healing {
             Some(healing) if healing.token == token => {
-                healing.goal = healing.goal.or(index);
+                healing.target_index = healing.target_index.or(index);
                 true
             }
             Some(_) | None => false,
@@ -239,7 +250,7 @@ impl Raft {
 
     /// Returns whether the goal is reached, so that the next batch may clear the healing mark.
     pub(super) fn has_healed(&self) -> bool {
-        let goal = self.healing.as_ref().and_then(|healing| healing.goal);
+        let goal = self.healing.as_ref().and_then(|healing| healing.target_index);
         goal.is_some_and(|goal| {
             self.applied_index >= goal
                 && self.disk.durable_index() >= goal
@@ -250,45 +261,46 @@ impl Raft {
     /// Ends healing, once the mark is durably cleared.
     pub(super) fn finish_healing(&mut self) {
         self.healing = None;
-        self.following.require_ack();
+        self.follower_state.require_ack();
         self.reset_election_timer();
     }
 
     /// Handles a healing request: the leader appends an entry for it. A duplicate is ignored while
     /// that entry is uncommitted.
-    pub(super) fn on_healing_question(&mut self, from: NodeId, term: Term, token: u64) {
+    pub(super) fn on_healing_request(&mut self, from: NodeId, term: Term, token: u64) {
         if term > self.hard.term {
             self.become_follower(term, None);
         }
-        let waits = |witness: &Witness| witness.of == from && witness.token == token;
+        let waits = |witness: &HealingRequest| witness.from == from && witness.token == token;
         if self.role != Role::Leader
             || term != self.hard.term
-            || self.leading.transfer.is_some()
-            || self.leading.witnesses.iter().any(waits)
+            || self.leader_state.transfer.is_some()
+            || self.leader_state.healing_requests.iter().any(waits)
         {
             return;
         }
         if is_planted(Bug::HealUnwitnessed) {
             let index = Some(self.commit_index);
-            return self.post(from, Message::ReadIndexReply { term, token, index });
+            return self.send_when_durable(from, Message::ReadIndexReply { term, token, index });
         }
-        self.append_own(EntryKind::Noop, bytes::Bytes::new());
+        self.append_as_leader(EntryKind::Noop, bytes::Bytes::new());
         let index = self.log.last_index();
-        self.leading.witnesses.retain(|witness| witness.of != from);
-        self.leading.witnesses.push(Witness { of: from, token, index });
+        self.leader_state.healing_requests.retain(|witness| witness.from != from);
+        self.leader_state.healing_requests.push(HealingRequest { from, token, index });
     }
 
     /// Responds to the healing nodes whose entries are committed.
-    pub(super) fn answer_witnesses(&mut self) {
-        if self.leading.witnesses.is_empty() {
+    pub(super) fn respond_to_healing_nodes(&mut self) {
+        if self.leader_state.healing_requests.is_empty() {
             return;
         }
         let commit_index = self.commit_index;
-        let is_done = |witness: &mut Witness| witness.index <= commit_index;
-        let done: Vec<Witness> = self.leading.witnesses.extract_if(.., is_done).collect();
-        for Witness { of, token, .. } in done {
+        let is_done = |witness: &mut HealingRequest| witness.index <= commit_index;
+        let done: Vec<HealingRequest> =
+            self.leader_state.healing_requests.extract_if(.., is_done).collect();
+        for HealingRequest { from, token, .. } in done {
             let (term, index) = (self.hard.term, Some(commit_index));
-            self.post(of, Message::ReadIndexReply { term, token, index });
+            self.send_when_durable(from, Message::ReadIndexReply { term, token, index });
         }
     }
 }

@@ -137,7 +137,7 @@ impl Log {
 
     /// Searches backwards from `index` for an entry whose term is at most `term`. Returns the
     /// entry's index and term, or `None` if the entry was compacted.
-    pub(super) fn last_at_most(&self, index: Index, term: Term) -> Option<(Index, Term)> {
+    pub(super) fn last_with_term_at_most(&self, index: Index, term: Term) -> Option<(Index, Term)> {
         let mut index = index.min(self.last_index);
         for (start, run_term) in self.runs.iter().rev() {
             if *start > index {
@@ -195,17 +195,17 @@ impl Log {
     }
 
     pub(super) fn append(&mut self, entry: Entry) {
-        self.admit(&entry);
+        self.track_entry(&entry);
         self.window.push_back(entry);
     }
 
     pub(super) fn extend(&mut self, entries: Vec<Entry>) {
-        entries.iter().for_each(|entry| self.admit(entry));
+        entries.iter().for_each(|entry| self.track_entry(entry));
         self.window.extend(entries);
     }
 
     /// Updates the last index, terms and size for an entry that is about to be appended.
-    fn admit(&mut self, entry: &Entry) {
+    fn track_entry(&mut self, entry: &Entry) {
         assert_eq!(entry.index, self.last_index.next(), "gap in the log");
         let last_term = self.last_term();
         assert!(entry.term >= last_term, "term decreased from {last_term} to {}", entry.term);
@@ -289,7 +289,7 @@ impl Log {
         }
     }
 
-    pub(super) fn hash_essence<H: Hasher>(&self, into: &mut H) {
+    pub(super) fn hash_state<H: Hasher>(&self, into: &mut H) {
         let Self { first_index, last_index, base_term, runs, window, window_bytes: _ } = self;
         (first_index, last_index, base_term).hash(into);
         runs.hash(into);

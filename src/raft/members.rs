@@ -25,7 +25,7 @@ use bytes::Bytes;
 use crate::collections;
 use crate::raft::configuration;
 use crate::raft::core::{ProposeError, Raft, Role};
-use crate::raft::durability::Held;
+use crate::raft::durability::DeferredOutput;
 use crate::raft::message::Message;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::raft::quorum::reached_by_majority;
@@ -57,7 +57,7 @@ impl Raft {
     /// A removed node therefore cannot disrupt the cluster, even if it is unaware of its removal.
     #[must_use]
     pub fn admits(&self, from: NodeId, dir: Option<DirId>, message: &Message) -> bool {
-        if self.peer(from).is_some_and(|peer| is_same(peer.dir, dir)) {
+        if self.peer(from).is_some_and(|peer| may_be_same_dir(peer.dir, dir)) {
             return true;
         }
         let is_wanted = match message {
@@ -80,7 +80,7 @@ impl Raft {
     /// Drops the unsent messages for a node. Call this method when the node reconnects with a
     /// different directory. A vote for the old directory must not reach the new directory.
     pub fn drop_messages_to(&mut self, id: NodeId) {
-        self.held.retain(|held| !matches!(held, Held::Message(to, _) if *to == id));
+        self.held.retain(|held| !matches!(held, DeferredOutput::Message(to, _) if *to == id));
         self.out.send.retain(|(to, _)| *to != id);
     }
 
@@ -88,7 +88,7 @@ impl Raft {
     /// count starts at the election.
     #[must_use]
     pub fn silence_of(&self, id: NodeId) -> Option<u64> {
-        self.peer(id).map(|peer| self.now - peer.contact)
+        self.peer(id).map(|peer| self.now - peer.responded_at)
     }
 
     /// On a leader, returns whether a member can count towards a quorum now. The member must be
@@ -97,10 +97,10 @@ impl Raft {
     #[must_use]
     pub fn is_responsive(&self, id: NodeId) -> bool {
         let answers = |peer: &Peer| {
-            peer.feed == ReplicationMode::Replicate
+            peer.mode == ReplicationMode::Replicate
                 && peer.healing.is_none()
                 && peer.rollback_signs == 0
-                && self.now - peer.contact <= self.config.election_ticks_min
+                && self.now - peer.responded_at <= self.config.election_ticks_min
         };
         self.role == Role::Leader && (id == self.config.id || self.peer(id).is_some_and(answers))
     }
@@ -116,8 +116,8 @@ impl Raft {
     /// An operator is told to replace such a member.
     #[cfg(feature = "server")]
     pub(crate) fn stays_rolled_back(&self, id: NodeId) -> bool {
-        const SIGNS_MIN: u8 = 5;
-        self.peer(id).is_some_and(|peer| peer.rollback_signs >= SIGNS_MIN)
+        const ROLLBACK_SIGNS_MIN: u8 = 5;
+        self.peer(id).is_some_and(|peer| peer.rollback_signs >= ROLLBACK_SIGNS_MIN)
     }
 
     /// Returns the other voters.
@@ -127,7 +127,7 @@ impl Raft {
 
     /// Returns the highest value that a majority has reached, given this leader's `own` value. The
     /// value of a healing node is treated as 0.
-    pub(super) fn quorum_of(&self, own: u64, reached: impl Fn(&Peer) -> u64) -> u64 {
+    pub(super) fn quorum_value(&self, own: u64, reached: impl Fn(&Peer) -> u64) -> u64 {
         let counted = |peer: &Peer| if peer.healing.is_some() { 0 } else { reached(peer) };
         reached_by_majority(self.voting_peers().map(counted).chain([own]))
     }
@@ -158,13 +158,13 @@ impl Raft {
     /// Updates the peers and this node's voting right from the active configuration. The core calls
     /// this method at startup and after every possible change: an append, a truncation or a
     /// snapshot. The configuration is therefore the only source of membership.
-    pub(super) fn follow_configuration(&mut self) {
+    pub(super) fn apply_configuration(&mut self) {
         let known = self.configuration().clone();
         let (me, own_dir) = (self.config.id, self.config.dir);
-        self.is_voter = known.voter(me).is_some_and(|voter| is_same(voter.dir, own_dir));
+        self.is_voter = known.voter(me).is_some_and(|voter| may_be_same_dir(voter.dir, own_dir));
         let mut former = std::mem::take(&mut self.peers);
         for member in known.members().filter(|member| member.id != me) {
-            let is_it = |peer: &Peer| peer.id == member.id && is_same(peer.dir, member.dir);
+            let is_it = |peer: &Peer| peer.id == member.id && may_be_same_dir(peer.dir, member.dir);
             let mut peer = match former.iter().position(is_it) {
                 Some(at) => former.swap_remove(at),
                 None => self.new_peer(member.id),
@@ -175,10 +175,10 @@ impl Raft {
         }
         collections::sort_by_key(&mut self.peers, |peer| peer.id);
         for gone in former {
-            if gone.feed == ReplicationMode::Snapshot(Transfer::Running) {
+            if gone.mode == ReplicationMode::Snapshot(Transfer::Running) {
                 self.out.abort_snapshots.push(gone.id);
             }
-            self.leading.witnesses.retain(|witness| witness.of != gone.id);
+            self.leader_state.healing_requests.retain(|witness| witness.from != gone.id);
         }
     }
 
@@ -187,7 +187,7 @@ impl Raft {
     fn new_peer(&mut self, id: NodeId) -> Peer {
         let mut peer = Peer::new(id);
         if self.role == Role::Leader {
-            let session = self.number();
+            let session = self.next_number();
             peer.begin_term(self.now, self.log.last_index().next(), session);
         }
         peer
@@ -196,6 +196,6 @@ impl Raft {
 
 /// Returns whether two directories may be the same. An initial member's directory is unknown until
 /// the first leader has had contact with that member.
-fn is_same(one: Option<DirId>, other: Option<DirId>) -> bool {
+fn may_be_same_dir(one: Option<DirId>, other: Option<DirId>) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other) || is_planted(Bug::OldDiskCounts)
 }

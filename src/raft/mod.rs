@@ -28,6 +28,6 @@ mod transfer;
 #[cfg(feature = "server")]
 pub(crate) use meter::{METERED_TICKS, Meter};
 #[cfg(feature = "server")]
-pub(crate) use progress::Intake;
+pub(crate) use progress::ReceiveReport;
 
 pub use crate::compat::raft::*;

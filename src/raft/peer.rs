@@ -13,7 +13,7 @@ pub(super) enum ReplicationMode {
     /// The match index is unknown, so the leader sends one empty probe at a time.
     Probe {
         /// Whether the probe was sent. The leader resends it only once per heartbeat.
-        asked: bool,
+        is_sent: bool,
     },
     /// Entries are pipelined without waiting for responses.
     Replicate,
@@ -61,8 +61,8 @@ pub(super) struct Peer {
     /// When the peer's last message arrived; `None` if none has arrived since startup.
     pub(super) last_contact: Option<u64>,
     /// When the peer last responded to this leader. Initially the time of the election.
-    pub(super) contact: u64,
-    pub(super) feed: ReplicationMode,
+    pub(super) responded_at: u64,
+    pub(super) mode: ReplicationMode,
     pub(super) match_index: Index,
     pub(super) next_index: Index,
     /// The replication session. Each probe and each stream starts a new session, so that responses
@@ -101,8 +101,8 @@ impl Peer {
             dir: None,
             is_voter: false,
             last_contact: None,
-            contact: 0,
-            feed: ReplicationMode::Probe { asked: false },
+            responded_at: 0,
+            mode: ReplicationMode::Probe { is_sent: false },
             match_index: Index(0),
             next_index: Index(1),
             session: 0,
@@ -125,18 +125,18 @@ impl Peer {
 
     /// Resets the state for a new term. A new leader probes from the end of its own log.
     pub(super) fn begin_term(&mut self, now: u64, next_index: Index, session: u64) {
-        *self = Self { contact: now, ..self.blank() };
-        self.probe(next_index, session);
+        *self = Self { responded_at: now, ..self.with_reset_state() };
+        self.start_probing(next_index, session);
     }
 
     /// Forgets everything that the peer acknowledged in this term, because it has lost that data.
     pub(super) fn begin_healing(&mut self, healing: Option<u64>, next_index: Index, session: u64) {
-        *self = Self { contact: self.contact, healing, ..self.blank() };
-        self.probe(next_index, session);
+        *self = Self { responded_at: self.responded_at, healing, ..self.with_reset_state() };
+        self.start_probing(next_index, session);
     }
 
     /// Returns a copy of this peer with its replication state reset.
-    fn blank(&self) -> Self {
+    fn with_reset_state(&self) -> Self {
         Self {
             dir: self.dir,
             is_voter: self.is_voter,
@@ -146,17 +146,17 @@ impl Peer {
     }
 
     /// Starts a probing session at `next_index`, but never at or before `match_index`.
-    pub(super) fn probe(&mut self, next_index: Index, session: u64) {
-        self.begin_session(ReplicationMode::Probe { asked: false }, session);
+    pub(super) fn start_probing(&mut self, next_index: Index, session: u64) {
+        self.begin_session(ReplicationMode::Probe { is_sent: false }, session);
         self.next_index = next_index.max(self.match_index.next());
     }
 
     /// Clears the leader-only state. The next leader will probe the peer again.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear_leader_state(&mut self) {
         self.healing = None;
         self.rollback_signs = 0;
         self.match_index = Index(0);
-        self.probe(Index(1), self.session);
+        self.start_probing(Index(1), self.session);
     }
 
     /// Starts a session that waits for the peer to install a snapshot.
@@ -166,7 +166,7 @@ impl Peer {
 
     /// Starts a session that streams from `next_index`. The probe showed that the previous entry
     /// matches, even if it is not yet durable on the peer.
-    pub(super) fn stream(&mut self, session: u64) {
+    pub(super) fn start_streaming(&mut self, session: u64) {
         self.begin_session(ReplicationMode::Replicate, session);
     }
 
@@ -178,7 +178,7 @@ impl Peer {
     }
 
     fn begin_session(&mut self, feed: ReplicationMode, session: u64) {
-        self.feed = feed;
+        self.mode = feed;
         self.session = session;
         self.inflight.clear();
         self.inflight_bytes = 0;
@@ -187,14 +187,14 @@ impl Peer {
     }
 
     /// Records a message with `bytes` bytes of entries up to `last_index`.
-    pub(super) fn sent(&mut self, last_index: Index, bytes: usize) {
+    pub(super) fn record_sent(&mut self, last_index: Index, bytes: usize) {
         self.inflight.push_back((last_index, bytes));
         self.inflight_bytes += bytes;
         self.next_index = last_index.next();
     }
 
     /// Records that the peer's log is durable up to `match_index`.
-    pub(super) fn accepted(&mut self, match_index: Index, now: u64) {
+    pub(super) fn record_accepted(&mut self, match_index: Index, now: u64) {
         let (is_news, inflight_bytes) = (match_index > self.match_index, self.inflight_bytes);
         self.rollback_signs = 0;
         self.match_index = self.match_index.max(match_index);
@@ -222,7 +222,7 @@ impl Peer {
         let ticks_since_heard = self.last_contact.map(|last_contact| now - last_contact);
         PeerStatus {
             id: self.id,
-            state: match self.feed {
+            state: match self.mode {
                 ReplicationMode::Probe { .. } => PeerState::Probe,
                 ReplicationMode::Replicate => PeerState::Replicate,
                 ReplicationMode::Snapshot(_) => PeerState::Snapshot,
@@ -237,7 +237,7 @@ impl Peer {
 
     /// Hashes the peer with its renamed session. Omits the messages in flight. Those messages
     /// matter only for limits, and model checks never reach the limits.
-    pub(super) fn hash_essence<H: Hasher>(&self, session: u64, into: &mut H) {
+    pub(super) fn hash_state<H: Hasher>(&self, session: u64, into: &mut H) {
         let Self {
             id: _,
             dir: _,
@@ -249,8 +249,8 @@ impl Peer {
             failed_transfers: _,
             is_paused: _,
             last_contact: _,
-            contact: _,
-            feed,
+            responded_at: _,
+            mode,
             match_index,
             next_index,
             session: _,
@@ -263,7 +263,7 @@ impl Peer {
             healing,
             read,
         } = self;
-        (feed, match_index, next_index, session).hash(into);
+        (mode, match_index, next_index, session).hash(into);
         (sent_commit, sent_round, acked_round, heartbeat, healing).hash(into);
         read.map(|DiskRead { token, from }| (token, from)).hash(into);
     }

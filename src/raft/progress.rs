@@ -20,7 +20,7 @@ const RESIGNED_DELAY_TICKS: u64 = 1_500 / TICK_MS;
 
 /// What a follower reports about the data on its way from the leader.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Intake {
+pub(crate) struct ReceiveReport {
     pub(crate) last_index: Index,
     /// How much of the next message has arrived.
     pub(crate) partial_bytes: u64,
@@ -77,7 +77,7 @@ impl Progress {
     }
 
     /// Returns whether a report shows more of the log than any earlier one.
-    fn has_more_entries(&mut self, intake: Intake, now: u64) -> bool {
+    fn has_more_entries(&mut self, intake: ReceiveReport, now: u64) -> bool {
         self.stored.add(intake.partial_bytes.saturating_sub(self.counted_bytes), now);
         self.counted_bytes = self.counted_bytes.max(intake.partial_bytes);
         let before = self.furthest;
@@ -87,7 +87,7 @@ impl Progress {
 
     /// Returns whether a report shows that a snapshot is not waiting for the link. Both nodes also
     /// spend time on verifying the file.
-    fn has_more_snapshot(&mut self, intake: Intake, now: u64) -> bool {
+    fn has_more_snapshot(&mut self, intake: ReceiveReport, now: u64) -> bool {
         let Some(bytes) = intake.snapshot_bytes else { return true };
         let before = std::mem::replace(&mut self.snapshot_bytes, bytes);
         self.stored.add(bytes.saturating_sub(before), now);
@@ -98,7 +98,7 @@ impl Progress {
 impl Peer {
     /// Returns whether the leader is sending data that this follower lacks.
     pub(super) fn awaits_data(&self, last_index: Index) -> bool {
-        let is_sent = match self.feed {
+        let is_sent = match self.mode {
             ReplicationMode::Probe { .. } | ReplicationMode::Replicate => {
                 !self.is_paused && self.rollback_signs == 0
             }
@@ -112,13 +112,13 @@ impl Peer {
 impl Raft {
     /// Records a follower's report. Only a report can show a stall, so a follower of a release that
     /// sends none is never stalled.
-    pub(crate) fn record_intake(&mut self, id: NodeId, intake: Intake) {
+    pub(crate) fn record_intake(&mut self, id: NodeId, intake: ReceiveReport) {
         let (now, ticks_max) = (self.now, self.config.liveness_ticks);
         let is_leader = self.role == Role::Leader;
-        let Some(Peer { feed, progress, .. }) = self.peer_mut(id).filter(|_| is_leader) else {
+        let Some(Peer { mode, progress, .. }) = self.peer_mut(id).filter(|_| is_leader) else {
             return;
         };
-        let has_advanced = match feed {
+        let has_advanced = match mode {
             ReplicationMode::Snapshot(_) => progress.has_more_snapshot(intake, now),
             ReplicationMode::Probe { .. } | ReplicationMode::Replicate => {
                 progress.has_more_entries(intake, now)
@@ -144,7 +144,7 @@ impl Raft {
         {
             return false;
         }
-        let advances = |peer: &&Peer| self.responds(peer) && !peer.progress.is_stalled;
+        let advances = |peer: &&Peer| self.has_recent_response(peer) && !peer.progress.is_stalled;
         let advancing = self.voting_peers().filter(advances).count() + 1;
         if advancing >= majority(self.voting_peers().count() + 1) {
             return false;

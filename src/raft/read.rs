@@ -15,14 +15,14 @@ use crate::types::{Index, NodeId, Term};
 
 /// The origin of a read, with its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
-    Here(u64),
+enum ReadOrigin {
+    Local(u64),
     Follower(NodeId, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Read {
-    asker: Asker,
+    origin: ReadOrigin,
     since: u64,
 }
 
@@ -36,7 +36,7 @@ struct Batch {
     /// On a leader, the commit index when the round started.
     index: Index,
     /// The time at which the leader started the round or the follower last sent the request.
-    asked: u64,
+    requested_at: u64,
     /// Oldest first, and never empty.
     reads: Vec<Read>,
 }
@@ -52,33 +52,33 @@ pub(super) struct Reads {
     count: usize,
     /// The last request token. The first token is random. Otherwise, this process could accept a
     /// late response that was meant for an earlier process.
-    question: u64,
+    last_token: u64,
 }
 
 impl Reads {
-    /// Request tokens start after `question`.
-    pub(super) fn new(question: u64) -> Self {
-        Self { question, ..Self::default() }
+    /// Request tokens start after `last_token`.
+    pub(super) fn new(last_token: u64) -> Self {
+        Self { last_token, ..Self::default() }
     }
 }
 
 impl Reads {
-    pub(super) fn hash_essence<H: Hasher>(&self, names: &impl Names, into: &mut H) {
-        let Self { waiting, batches, count: _, question: _ } = self;
+    pub(super) fn hash_state<H: Hasher>(&self, names: &impl Names, into: &mut H) {
+        let Self { waiting, batches, count: _, last_token: _ } = self;
         let mut hash_reads = |reads: &[Read]| {
             reads.len().hash(into);
-            for Read { asker, since: _ } in reads {
-                match asker {
-                    Asker::Here(token) => (0_u8, token).hash(into),
-                    Asker::Follower(id, token) => (1_u8, names.node(*id), token).hash(into),
+            for Read { origin, since: _ } in reads {
+                match origin {
+                    ReadOrigin::Local(token) => (0_u8, token).hash(into),
+                    ReadOrigin::Follower(id, token) => (1_u8, names.node(*id), token).hash(into),
                 }
             }
         };
         hash_reads(waiting);
-        for Batch { number: _, index: _, asked: _, reads } in batches {
+        for Batch { number: _, index: _, requested_at: _, reads } in batches {
             hash_reads(reads);
         }
-        for Batch { number, index, asked: _, reads: _ } in batches {
+        for Batch { number, index, requested_at: _, reads: _ } in batches {
             (number, index).hash(into);
         }
     }
@@ -96,31 +96,34 @@ impl Raft {
     /// - Too many reads are pending.
     /// - The read times out after [`READ_TICKS_MAX`].
     pub fn read(&mut self, token: u64) {
-        self.ask(Asker::Here(token));
+        self.enqueue_read(ReadOrigin::Local(token));
     }
 
-    fn ask(&mut self, asker: Asker) {
-        let is_hopeless = self.leader.is_none() || self.leading.transfer.is_some();
+    fn enqueue_read(&mut self, origin: ReadOrigin) {
+        let is_hopeless = self.leader.is_none() || self.leader_state.transfer.is_some();
         if is_hopeless || self.reads.count >= READS_MAX {
-            self.answer(asker, None);
+            self.complete_read(origin, None);
             return;
         }
         self.reads.count += 1;
-        self.reads.waiting.push(Read { asker, since: self.now });
+        self.reads.waiting.push(Read { origin, since: self.now });
     }
 
-    fn answer(&mut self, asker: Asker, index: Option<Index>) {
+    fn complete_read(&mut self, asker: ReadOrigin, index: Option<Index>) {
         match asker {
-            Asker::Here(token) => self.out.reads.push(ReadReady { token, index }),
-            Asker::Follower(to, token) => {
-                self.post(to, Message::ReadIndexReply { term: self.hard.term, token, index });
+            ReadOrigin::Local(token) => self.out.reads.push(ReadReady { token, index }),
+            ReadOrigin::Follower(to, token) => {
+                self.send_when_durable(
+                    to,
+                    Message::ReadIndexReply { term: self.hard.term, token, index },
+                );
             }
         }
     }
 
-    fn answer_all(&mut self, reads: Vec<Read>, index: Option<Index>) {
+    fn complete_reads(&mut self, reads: Vec<Read>, index: Option<Index>) {
         self.reads.count -= reads.len();
-        reads.into_iter().for_each(|read| self.answer(read.asker, index));
+        reads.into_iter().for_each(|read| self.complete_read(read.origin, index));
     }
 
     /// Batches all waiting reads. A leader starts one confirmation round, and a follower sends one
@@ -131,7 +134,7 @@ impl Raft {
         }
         match self.role {
             Role::Leader => self.begin_round(),
-            Role::Follower => self.ask_leader(),
+            Role::Follower => self.request_read_index(),
             // All pending reads already failed when the node entered this role.
             Role::PreCandidate | Role::Candidate => {}
         }
@@ -144,27 +147,30 @@ impl Raft {
         }
         let reads = mem::take(&mut self.reads.waiting);
         if is_planted(Bug::StaleRead) {
-            return self.answer_all(reads, Some(self.commit_index));
+            return self.complete_reads(reads, Some(self.commit_index));
         }
-        self.leading.round += 1;
+        self.leader_state.round += 1;
         self.reads.batches.push_back(Batch {
-            number: self.leading.round,
+            number: self.leader_state.round,
             index: self.commit_index,
-            asked: self.now,
+            requested_at: self.now,
             reads,
         });
         // A single voter is its own majority.
         self.confirm_reads();
     }
 
-    fn ask_leader(&mut self) {
+    fn request_read_index(&mut self) {
         let Some(leader) = self.leader else { return };
-        self.reads.question += 1;
-        let token = self.reads.question;
+        self.reads.last_token += 1;
+        let token = self.reads.last_token;
         let reads = mem::take(&mut self.reads.waiting);
-        let batch = Batch { number: token, index: Index(0), asked: self.now, reads };
+        let batch = Batch { number: token, index: Index(0), requested_at: self.now, reads };
         self.reads.batches.push_back(batch);
-        self.post(leader, Message::ReadIndex { term: self.hard.term, token, healing: false });
+        self.send_when_durable(
+            leader,
+            Message::ReadIndex { term: self.hard.term, token, healing: false },
+        );
     }
 
     /// Completes the rounds that a majority has confirmed. A voter confirms a round by
@@ -174,9 +180,9 @@ impl Raft {
         if self.reads.batches.is_empty() {
             return;
         }
-        let confirmed = self.quorum_of(self.leading.round, |peer| peer.acked_round);
+        let confirmed = self.quorum_value(self.leader_state.round, |peer| peer.acked_round);
         while let Some(batch) = self.reads.batches.pop_front_if(|b| b.number <= confirmed) {
-            self.answer_all(batch.reads, Some(batch.index));
+            self.complete_reads(batch.reads, Some(batch.index));
         }
     }
 
@@ -185,11 +191,11 @@ impl Raft {
         if term > self.hard.term {
             self.become_follower(term, None);
         }
-        let asker = Asker::Follower(from, token);
+        let asker = ReadOrigin::Follower(from, token);
         if self.role == Role::Leader && term == self.hard.term {
-            self.ask(asker);
+            self.enqueue_read(asker);
         } else {
-            self.answer(asker, None);
+            self.complete_read(asker, None);
         }
     }
 
@@ -208,22 +214,22 @@ impl Raft {
         if term < self.hard.term || self.role != Role::Follower || self.leader != Some(from) {
             return;
         }
-        if self.take_goal(token, index) {
+        if self.accept_target_index(token, index) {
             return;
         }
         let position = self.reads.batches.iter().position(|batch| batch.number == token);
         if let Some(batch) = position.and_then(|at| self.reads.batches.remove(at)) {
-            self.answer_all(batch.reads, index);
+            self.complete_reads(batch.reads, index);
         }
     }
 
     /// Fails all pending reads, because the leader has changed or is about to change.
     pub(super) fn fail_reads(&mut self) {
         for batch in mem::take(&mut self.reads.batches) {
-            self.answer_all(batch.reads, None);
+            self.complete_reads(batch.reads, None);
         }
         let waiting = mem::take(&mut self.reads.waiting);
-        self.answer_all(waiting, None);
+        self.complete_reads(waiting, None);
     }
 
     /// Fails the reads that have timed out, and retries requests that have had no response.
@@ -233,11 +239,11 @@ impl Raft {
             reads.first().is_some_and(|oldest| now >= oldest.since + READ_TICKS_MAX)
         };
         while let Some(batch) = self.reads.batches.pop_front_if(|batch| is_late(&batch.reads)) {
-            self.answer_all(batch.reads, None);
+            self.complete_reads(batch.reads, None);
         }
         if is_late(&self.reads.waiting) {
             let late = mem::take(&mut self.reads.waiting);
-            self.answer_all(late, None);
+            self.complete_reads(late, None);
         }
         if let (Role::Follower, Some(leader)) = (self.role, self.leader) {
             self.retry_requests(leader);
@@ -250,12 +256,13 @@ impl Raft {
         let (now, term) = (self.now, self.hard.term);
         let pause = self.config.election_ticks_min;
         let mut tokens = Vec::new();
-        for batch in self.reads.batches.iter_mut().filter(|batch| now >= batch.asked + pause) {
-            batch.asked = now;
+        for batch in self.reads.batches.iter_mut().filter(|batch| now >= batch.requested_at + pause)
+        {
+            batch.requested_at = now;
             tokens.push(batch.number);
         }
         for token in tokens {
-            self.post(leader, Message::ReadIndex { term, token, healing: false });
+            self.send_when_durable(leader, Message::ReadIndex { term, token, healing: false });
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::raft::config::{SNAPSHOT_INSTALL_TICKS, SNAPSHOT_RETRY_TICKS};
 use crate::raft::core::{LogGone, ProposeError, Raft, Role, SendError};
 use crate::raft::effects::{ReadLog, SendSnapshot};
 use crate::raft::fingerprint::Names;
-use crate::raft::healing::{Witness, hash_witnesses};
+use crate::raft::healing::{HealingRequest, hash_healing_requests};
 use crate::raft::message::{
     AppendOutcome, ENTRY_OVERHEAD_BYTES, Entry, EntryKind, Message, SnapshotMeta,
 };
@@ -36,7 +36,7 @@ pub(super) struct LeaderState {
     pub(super) uncommitted_bytes: usize,
     pub(super) transfer: Option<LeadershipTransfer>,
     /// Pending healing requests, at most one per peer.
-    pub(super) witnesses: Vec<Witness>,
+    pub(super) healing_requests: Vec<HealingRequest>,
 }
 
 /// The fields of [`Message::AppendReply`].
@@ -50,7 +50,7 @@ pub(super) struct Reply {
 }
 
 impl LeaderState {
-    pub(super) fn hash_essence<H: Hasher>(&self, names: &impl Names, into: &mut H) {
+    pub(super) fn hash_state<H: Hasher>(&self, names: &impl Names, into: &mut H) {
         // The size of the proposals is determined by the log.
         let Self {
             first_index,
@@ -59,7 +59,7 @@ impl LeaderState {
             announce_up_to,
             uncommitted_bytes: _,
             transfer,
-            witnesses,
+            healing_requests,
         } = self;
         (first_index, round, announce_up_to).hash(into);
         let hash_transfer =
@@ -67,7 +67,7 @@ impl LeaderState {
                 (names.node(*to), sent_at.is_some())
             };
         transfer.as_ref().map(hash_transfer).hash(into);
-        hash_witnesses(witnesses, names, into);
+        hash_healing_requests(healing_requests, names, into);
     }
 }
 
@@ -76,12 +76,12 @@ impl Raft {
     /// term, entries of earlier terms could not be committed (Raft paper §5.4.2, §8).
     pub(super) fn begin_leading(&mut self) {
         let next_index = self.log.last_index().next();
-        self.leading = LeaderState {
+        self.leader_state = LeaderState {
             first_index: next_index,
             heartbeat_due: self.now + self.config.heartbeat_ticks,
             ..LeaderState::default()
         };
-        let session = self.number();
+        let session = self.next_number();
         for peer in &mut self.peers {
             peer.begin_term(self.now, next_index, session);
         }
@@ -92,12 +92,12 @@ impl Raft {
     /// Clears the leader's state. Entries stay in the log, because the next leader may commit them.
     pub(super) fn stop_leading(&mut self) {
         for peer in &mut self.peers {
-            if matches!(peer.feed, ReplicationMode::Snapshot(Transfer::Running)) {
+            if matches!(peer.mode, ReplicationMode::Snapshot(Transfer::Running)) {
                 self.out.abort_snapshots.push(peer.id);
             }
-            peer.forget();
+            peer.clear_leader_state();
         }
-        self.leading = LeaderState::default();
+        self.leader_state = LeaderState::default();
     }
 
     pub(super) fn tick_leader(&mut self) {
@@ -109,12 +109,12 @@ impl Raft {
         self.announce_commit();
         for peer in &mut self.peers {
             peer.lag.measure(peer.match_index, self.log.last_index(), self.now);
-            let responds = self.now - peer.contact <= self.config.check_quorum_ticks;
+            let responds = self.now - peer.responded_at <= self.config.check_quorum_ticks;
             peer.progress.tick(responds && peer.awaits_data(self.log.last_index()), self.now);
-            let is_due = match peer.feed {
+            let is_due = match peer.mode {
                 // A follower that is down gets no further offers.
                 ReplicationMode::Snapshot(Transfer::Paused { until }) => {
-                    self.now >= until && self.now - peer.contact <= self.config.liveness_ticks
+                    self.now >= until && self.now - peer.responded_at <= self.config.liveness_ticks
                 }
                 ReplicationMode::Snapshot(Transfer::Sent { since, .. }) => {
                     self.now >= since + SNAPSHOT_INSTALL_TICKS
@@ -124,51 +124,52 @@ impl Raft {
                 | ReplicationMode::Replicate => false,
             };
             if is_due {
-                peer.feed = ReplicationMode::Snapshot(Transfer::Due);
+                peer.mode = ReplicationMode::Snapshot(Transfer::Due);
             }
         }
-        if self.now >= self.leading.heartbeat_due {
-            self.leading.heartbeat_due = self.now + self.config.heartbeat_ticks;
+        if self.now >= self.leader_state.heartbeat_due {
+            self.leader_state.heartbeat_due = self.now + self.config.heartbeat_ticks;
             self.peers.iter_mut().for_each(|peer| peer.heartbeat = true);
         }
     }
 
     /// Returns the time of the next heartbeat, or `None` if the leader needs every tick.
     #[cfg(feature = "server")]
-    pub(super) fn leader_due(&self) -> Option<u64> {
-        let is_announced = self.leading.announce_up_to >= self.log.last_index();
-        (is_announced && self.leading.transfer.is_none()).then_some(self.leading.heartbeat_due)
+    pub(super) fn next_heartbeat_at(&self) -> Option<u64> {
+        let is_announced = self.leader_state.announce_up_to >= self.log.last_index();
+        (is_announced && self.leader_state.transfer.is_none())
+            .then_some(self.leader_state.heartbeat_due)
     }
 
     /// Sends the commit index to followers immediately, because a client of a follower may be
     /// waiting. Otherwise followers learn it with the next entries, or within a tick.
     pub fn announce_commit(&mut self) {
-        self.leading.announce_up_to = self.commit_index;
+        self.leader_state.announce_up_to = self.commit_index;
     }
 
     /// Returns whether this leader has entries of earlier terms to apply.
     #[cfg(feature = "server")]
     pub(crate) fn has_unapplied_history(&self) -> bool {
-        self.applied_index.next() < self.leading.first_index
+        self.applied_index.next() < self.leader_state.first_index
     }
 
     /// On a new leader, returns the term of its predecessor. No leader of a term between the two
     /// has committed an entry, because this log would have it.
     #[cfg(feature = "server")]
     pub(crate) fn previous_leader_term(&self) -> Option<Term> {
-        self.log.term_at(self.leading.first_index.prev())
+        self.log.term_at(self.leader_state.first_index.prev())
     }
 
     /// Returns whether a majority has responded recently. Without a majority, this leader cannot
     /// commit and may already have a successor.
     fn has_quorum_contact(&self) -> bool {
-        let since = self.quorum_of(self.now, |peer| peer.contact);
+        let since = self.quorum_value(self.now, |peer| peer.responded_at);
         self.now - since <= self.config.check_quorum_ticks
     }
 
     /// Returns whether a follower responds often enough to keep this leader in office.
-    pub(super) fn responds(&self, peer: &Peer) -> bool {
-        self.now - peer.contact <= self.config.check_quorum_ticks
+    pub(super) fn has_recent_response(&self, peer: &Peer) -> bool {
+        self.now - peer.responded_at <= self.config.check_quorum_ticks
     }
 
     /// Checks whether a proposal can be accepted.
@@ -176,11 +177,11 @@ impl Raft {
         if self.role != Role::Leader {
             return Err(ProposeError::NotLeader);
         }
-        if self.leading.transfer.is_some() {
+        if self.leader_state.transfer.is_some() {
             return Err(ProposeError::Transferring);
         }
         let more: usize = data.iter().map(|data| data.len() + ENTRY_OVERHEAD_BYTES).sum();
-        let bytes = self.leading.uncommitted_bytes + more;
+        let bytes = self.leader_state.uncommitted_bytes + more;
         let entries = self.uncommitted_entries() + data.len();
         let is_over = entries > self.config.uncommitted_entries_max
             || bytes > self.config.uncommitted_bytes_max;
@@ -193,10 +194,10 @@ impl Raft {
     }
 
     /// Appends an entry of this leader's term.
-    pub(super) fn append_own(&mut self, kind: EntryKind, data: Bytes) {
+    pub(super) fn append_as_leader(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.last_index().next();
         let entry = Entry { index, term: self.hard.term, kind, data };
-        self.leading.uncommitted_bytes += entry.weight();
+        self.leader_state.uncommitted_bytes += entry.weight();
         self.append(entry);
     }
 
@@ -205,22 +206,22 @@ impl Raft {
         if self.role != Role::Leader {
             return 0;
         }
-        let counted = self.commit_index.max(self.leading.first_index);
+        let counted = self.commit_index.max(self.leader_state.first_index);
         let count = self.log.last_index().0.saturating_sub(counted.0);
         usize::try_from(count).unwrap_or(usize::MAX)
     }
 
     /// Accounts for entries that become committed, before the commit index moves.
-    pub(super) fn note_committed(&mut self, index: Index) {
+    pub(super) fn record_committed(&mut self, index: Index) {
         if self.role != Role::Leader {
             return;
         }
-        let next = self.commit_index.max(self.leading.first_index).next();
+        let next = self.commit_index.max(self.leader_state.first_index).next();
         if next <= index {
             assert!(next >= self.log.window_first(), "uncommitted entries must be in memory");
             let bytes = self.log.bytes_between(next, index);
-            self.leading.uncommitted_bytes -= bytes;
-            self.flow.committed(bytes, self.now);
+            self.leader_state.uncommitted_bytes -= bytes;
+            self.flow.record_commit(bytes, self.now);
         }
     }
 
@@ -229,7 +230,8 @@ impl Raft {
     /// replicas. Those entries commit together with an entry of this term (Raft paper §5.4.2,
     /// Figure 8).
     pub(super) fn advance_commit(&mut self) {
-        let reached = Index(self.quorum_of(self.disk.durable_index().0, |peer| peer.match_index.0));
+        let reached =
+            Index(self.quorum_value(self.disk.durable_index().0, |peer| peer.match_index.0));
         let is_own = self.log.term_at(reached) == Some(self.hard.term);
         if reached > self.commit_index && (is_own || is_planted(Bug::OldTermCommit)) {
             self.commit_to(reached);
@@ -240,17 +242,17 @@ impl Raft {
     pub(super) fn replicate(&mut self) {
         let mut peers = mem::take(&mut self.peers);
         for peer in &mut peers {
-            self.feed(peer);
+            self.replicate_to(peer);
         }
         self.peers = peers;
         self.drive_transfer();
     }
 
-    fn feed(&mut self, peer: &mut Peer) {
-        let is_fed_by_log = !matches!(peer.feed, ReplicationMode::Snapshot(_));
+    fn replicate_to(&mut self, peer: &mut Peer) {
+        let is_fed_by_log = !matches!(peer.mode, ReplicationMode::Snapshot(_));
         if is_fed_by_log && self.log.term_at(peer.next_index.prev()).is_none() {
             // The previous entry was compacted, so the follower could not check any append.
-            let session = self.number();
+            let session = self.next_number();
             peer.await_snapshot(session);
         }
         // This copy overtakes the entries in flight, so it refers to index 0, where all logs match.
@@ -258,19 +260,19 @@ impl Raft {
         if peer.heartbeat && self.flow.is_backed_up(peer) {
             self.out.send.push((peer.id, self.append_message(peer, Index(0), Vec::new())));
         }
-        let is_asking = match peer.feed {
-            ReplicationMode::Probe { asked } => !asked,
+        let is_asking = match peer.mode {
+            ReplicationMode::Probe { is_sent } => !is_sent,
             ReplicationMode::Replicate => {
-                self.stream(peer);
+                self.stream_entries(peer);
                 // The follower has all entries, but does not know yet that they are committed.
                 peer.next_index > self.log.last_index()
-                    && peer.sent_commit < self.leading.announce_up_to
+                    && peer.sent_commit < self.leader_state.announce_up_to
             }
             ReplicationMode::Snapshot(Transfer::Due) => {
                 let index_min = self.log.first_index().prev();
                 let (to, term) = (peer.id, self.hard.term);
                 self.out.send_snapshot.push(SendSnapshot { to, term, index_min });
-                peer.feed = ReplicationMode::Snapshot(Transfer::Running);
+                peer.mode = ReplicationMode::Snapshot(Transfer::Running);
                 peer.offered_index = self.snapshot_index;
                 false
             }
@@ -278,14 +280,14 @@ impl Raft {
                 Transfer::Running | Transfer::Sent { .. } | Transfer::Paused { .. },
             ) => false,
         };
-        if is_asking || peer.heartbeat || peer.sent_round < self.leading.round {
+        if is_asking || peer.heartbeat || peer.sent_round < self.leader_state.round {
             self.send_append(peer, Vec::new());
         }
     }
 
     /// Sends as many entries as the in-flight limits allow. Entries not in memory are read from
     /// disk.
-    fn stream(&mut self, peer: &mut Peer) {
+    fn stream_entries(&mut self, peer: &mut Peer) {
         let (entries_max, bytes_max) =
             (self.config.inflight_entries_max, self.config.inflight_bytes_max);
         let last_index = self.log.last_index();
@@ -297,13 +299,13 @@ impl Raft {
         {
             match self.log.slice(peer.next_index, last_index, append_bytes_max) {
                 Some(entries) => self.send_append(peer, entries),
-                None => self.read_for(peer),
+                None => self.read_entries_for(peer),
             }
         }
     }
 
-    fn read_for(&mut self, peer: &mut Peer) {
-        let (token, from) = (self.number(), peer.next_index);
+    fn read_entries_for(&mut self, peer: &mut Peer) {
+        let (token, from) = (self.next_number(), peer.next_index);
         let to = self.log.window_first().prev();
         peer.read = Some(DiskRead { token, from });
         let bytes_max = self.config.append_bytes_max;
@@ -314,20 +316,20 @@ impl Raft {
     /// commit index update. A follower that is waiting for a snapshot gets heartbeats at index 0,
     /// where all logs match. It responds with its commit index.
     fn send_append(&mut self, peer: &mut Peer, entries: Vec<Entry>) {
-        let prev_index = match peer.feed {
+        let prev_index = match peer.mode {
             ReplicationMode::Probe { .. } => {
-                peer.feed = ReplicationMode::Probe { asked: true };
+                peer.mode = ReplicationMode::Probe { is_sent: true };
                 peer.next_index.prev()
             }
             ReplicationMode::Replicate => peer.next_index.prev(),
             ReplicationMode::Snapshot(_) => Index(0),
         };
         if let Some(last) = entries.last() {
-            peer.sent(last.index, entries.iter().map(Entry::weight).sum());
+            peer.record_sent(last.index, entries.iter().map(Entry::weight).sum());
         }
         peer.heartbeat = false;
         peer.sent_commit = self.commit_index;
-        peer.sent_round = self.leading.round;
+        peer.sent_round = self.leader_state.round;
         self.out.send.push((peer.id, self.append_message(peer, prev_index, entries)));
     }
 
@@ -344,7 +346,7 @@ impl Raft {
             entries,
             commit_index: self.commit_index,
             session: peer.session,
-            round: self.leading.round,
+            round: self.leader_state.round,
         }
     }
 
@@ -357,10 +359,10 @@ impl Raft {
         if term < self.hard.term || self.role != Role::Leader {
             return;
         }
-        let (now, newest_round) = (self.now, self.leading.round);
+        let (now, newest_round) = (self.now, self.leader_state.round);
         let Some(peer) = self.peer_mut(from) else { return };
         peer.last_contact = Some(now);
-        peer.contact = now;
+        peer.responded_at = now;
         if session != peer.session {
             // The response is from an earlier session, so it may be long out of date.
             return;
@@ -371,7 +373,7 @@ impl Raft {
         }
         peer.healing = healing;
         if round > newest_round {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
         if healing.is_none() {
@@ -389,9 +391,9 @@ impl Raft {
     /// Handles a follower that has lost acknowledged data. A new session invalidates its earlier
     /// responses and the messages in flight, and probing starts again.
     fn on_damaged(&mut self, from: NodeId, healing: Option<u64>) {
-        let (session, next_index) = (self.number(), self.log.last_index().next());
+        let (session, next_index) = (self.next_number(), self.log.last_index().next());
         let Some(peer) = self.peer_mut(from) else { return };
-        let was_sending = peer.feed == ReplicationMode::Snapshot(Transfer::Running);
+        let was_sending = peer.mode == ReplicationMode::Snapshot(Transfer::Running);
         peer.begin_healing(healing, next_index, session);
         if was_sending {
             self.out.abort_snapshots.push(from);
@@ -400,17 +402,17 @@ impl Raft {
 
     fn on_accepted(&mut self, from: NodeId, match_index: Index) {
         if match_index > self.log.last_index() {
-            self.refuse();
+            self.count_invalid_message();
             return;
         }
-        let session = self.number();
+        let session = self.next_number();
         let first_index = self.log.first_index();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
         let is_news = match_index > peer.match_index;
-        peer.accepted(match_index, self.now);
-        match peer.feed {
+        peer.record_accepted(match_index, self.now);
+        match peer.mode {
             ReplicationMode::Replicate => {}
-            ReplicationMode::Probe { .. } => peer.stream(session),
+            ReplicationMode::Probe { .. } => peer.start_streaming(session),
             ReplicationMode::Snapshot(transfer) => {
                 // The log still covers the follower's match index, so no snapshot is needed.
                 if self.log.term_at(peer.match_index).is_some() {
@@ -423,7 +425,7 @@ impl Raft {
                 {
                     // Entries after the snapshot were released while it was being sent.
                     assert!(first_index > index, "the log must start after the snapshot's index");
-                    peer.feed = ReplicationMode::Snapshot(Transfer::Due);
+                    peer.mode = ReplicationMode::Snapshot(Transfer::Due);
                 }
             }
         }
@@ -435,9 +437,9 @@ impl Raft {
     /// Backs up to where the follower's log could match (Raft paper §5.3, fast backtracking). The
     /// session number distinguishes this rejection from stale rejections.
     fn on_rejected(&mut self, from: NodeId, prev_index: Index, hint_index: Index, hint_term: Term) {
-        let session = self.number();
+        let session = self.next_number();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
-        let is_expected = match peer.feed {
+        let is_expected = match peer.mode {
             ReplicationMode::Probe { .. } => prev_index == peer.next_index.prev(),
             ReplicationMode::Replicate => prev_index < peer.next_index,
             ReplicationMode::Snapshot(_) => false,
@@ -453,8 +455,8 @@ impl Raft {
             return;
         }
         let hint_index = hint_index.min(prev_index.prev());
-        match self.log.last_at_most(hint_index, hint_term) {
-            Some((agreed, _)) => peer.probe(agreed.next(), session),
+        match self.log.last_with_term_at_most(hint_index, hint_term) {
+            Some((agreed, _)) => peer.start_probing(agreed.next(), session),
             None => peer.await_snapshot(session),
         }
     }
@@ -465,10 +467,10 @@ impl Raft {
     /// # Panics
     /// Panics if storage has released entries before a durable snapshot covers them.
     pub fn log_read(&mut self, token: u64, result: Result<Vec<Entry>, LogGone>) {
-        let is_to_apply = self.applying.read == Some(token);
+        let is_to_apply = self.apply_state.read == Some(token);
         if is_to_apply {
             let gone = "entries were released before they were applied";
-            self.loaded_to_apply(result.unwrap_or_else(|LogGone { first_index }| {
+            self.on_entries_loaded(result.unwrap_or_else(|LogGone { first_index }| {
                 panic!("{gone}: applied index {}, first index {first_index}", self.applied_index)
             }));
             return;
@@ -522,10 +524,10 @@ impl Raft {
     pub fn snapshot_sent(&mut self, to: NodeId, outcome: Result<Index, SendError>) {
         let now = self.now;
         let Some(peer) = self.peer_mut(to) else { return };
-        if peer.feed != ReplicationMode::Snapshot(Transfer::Running) {
+        if peer.mode != ReplicationMode::Snapshot(Transfer::Running) {
             return;
         }
-        peer.feed = ReplicationMode::Snapshot(match outcome {
+        peer.mode = ReplicationMode::Snapshot(match outcome {
             Ok(index) => Transfer::Sent { index, since: now },
             Err(SendError) => {
                 let pause = SNAPSHOT_RETRY_TICKS << peer.failed_transfers;
@@ -538,13 +540,13 @@ impl Raft {
     /// Handles a broken connection. Messages in flight may be lost, so the follower is probed
     /// again. A snapshot transfer has its own channel and is unaffected.
     pub fn peer_lost(&mut self, id: NodeId) {
-        let session = self.number();
+        let session = self.next_number();
         let is_leader = self.role == Role::Leader;
         let Some(peer) = self.peer_mut(id) else { return };
-        if is_leader && !matches!(peer.feed, ReplicationMode::Snapshot(_)) {
+        if is_leader && !matches!(peer.mode, ReplicationMode::Snapshot(_)) {
             // Probe where the stream stopped, so that delivered entries are not sent again. A
             // rejection then shows how many entries were lost.
-            peer.probe(peer.next_index, session);
+            peer.start_probing(peer.next_index, session);
         }
     }
 }

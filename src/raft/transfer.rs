@@ -23,7 +23,7 @@ impl Raft {
         if self.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        if self.leading.transfer.is_some() {
+        if self.leader_state.transfer.is_some() {
             return Err(TransferError::Transferring);
         }
         let target = match to {
@@ -37,7 +37,7 @@ impl Raft {
         // The target syncs the rest of the log, and then its vote.
         let syncs = (3 * self.sync_ticks()).min(self.config.disk_hung_ticks / 3);
         let deadline = self.now + self.config.election_ticks_max + syncs;
-        self.leading.transfer = Some(LeadershipTransfer { to, deadline, sent_at: None });
+        self.leader_state.transfer = Some(LeadershipTransfer { to, deadline, sent_at: None });
         // The target may become leader without this node noticing, so this node can no longer
         // confirm reads.
         self.fail_reads();
@@ -51,7 +51,7 @@ impl Raft {
         let is_near = |peer: &&Peer| {
             let silence = peer.last_contact.map(|last_contact| self.now - last_contact);
             silence.is_some_and(|ticks| ticks <= self.config.check_quorum_ticks)
-                && peer.feed == ReplicationMode::Replicate
+                && peer.mode == ReplicationMode::Replicate
                 && peer.healing.is_none()
                 && !peer.is_paused
         };
@@ -63,21 +63,21 @@ impl Raft {
     /// Sends `TimeoutNow` once the target has the whole log, and the log is committed or durable on
     /// this node too. The message may be lost, so the leader resends it at each heartbeat.
     pub(super) fn drive_transfer(&mut self) {
-        let Some(mut handover) = self.leading.transfer else { return };
+        let Some(mut handover) = self.leader_state.transfer else { return };
         let last_index = self.log.last_index();
         let has_all = self.peer(handover.to).is_some_and(|peer| peer.match_index == last_index);
         let is_due = handover.sent_at.is_none_or(|at| self.now >= at + self.config.heartbeat_ticks);
         if has_all && is_due && self.disk.durable_index().max(self.commit_index) == last_index {
             handover.sent_at = Some(self.now);
-            self.leading.transfer = Some(handover);
+            self.leader_state.transfer = Some(handover);
             self.out.send.push((handover.to, Message::TimeoutNow { term: self.hard.term }));
         }
     }
 
     /// Abandons a transfer that has timed out.
     pub(super) fn tick_transfer(&mut self) {
-        if self.leading.transfer.is_some_and(|transfer| self.now >= transfer.deadline) {
-            self.leading.transfer = None;
+        if self.leader_state.transfer.is_some_and(|transfer| self.now >= transfer.deadline) {
+            self.leader_state.transfer = None;
         }
     }
 }

@@ -69,7 +69,7 @@ impl<W> Replica<W> {
     pub(super) fn release_backlog(&mut self) {
         for is_proposal in [false, true] {
             while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
-                let waited = self.now.0.saturating_sub(arrival(&input).0);
+                let waited = self.now.0.saturating_sub(arrival_time(&input).0);
                 if waited >= LONG_WAIT_TICKS && !self.clock.is_unset() {
                     self.backlog.saturation = Some((self.now, self.awaited_voter()));
                 }
@@ -100,7 +100,7 @@ impl<W> Replica<W> {
     }
 
     fn awaited_voter(&self) -> Option<NodeId> {
-        self.leader.as_ref()?.throttle.waits_for()
+        self.leader.as_ref()?.throttle.blocking_voter()
     }
 
     fn needs_window(&self, input: &Input<W>) -> bool {
@@ -113,9 +113,9 @@ impl<W> Replica<W> {
         let pending_bytes = |it: &Self| it.raft.uncommitted_bytes() + it.drafts.bytes();
         let before = self.needs_window(&input).then(|| pending_bytes(self));
         if let Input::Submits { jobs, arrived } = input {
-            self.submits(jobs, arrived);
+            self.submit_all(jobs, arrived);
         } else if let Input::Request { request, waiter, arrived } = input {
-            self.authorized_request(request, waiter, arrived);
+            self.handle_if_authorized(request, waiter, arrived);
         }
         let added = before.map(|before| pending_bytes(self).saturating_sub(before));
         if let Some((leader, bytes)) = self.leader.as_mut().zip(added) {
@@ -132,9 +132,9 @@ impl<W> Replica<W> {
             ),
         };
         if let Input::Submits { jobs, .. } = input {
-            jobs.into_iter().for_each(|(_, waiter)| self.refuse(waiter, refusal.clone()));
+            jobs.into_iter().for_each(|(_, waiter)| self.reject(waiter, refusal.clone()));
         } else if let Input::Request { waiter, .. } = input {
-            self.refuse(waiter, refusal);
+            self.reject(waiter, refusal);
         }
     }
 }
@@ -144,7 +144,7 @@ fn is_proposal<W>(input: &Input<W>) -> bool {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "only requests wait")]
-fn arrival<W>(input: &Input<W>) -> Ticks {
+fn arrival_time<W>(input: &Input<W>) -> Ticks {
     match input {
         Input::Request { arrived, .. } | Input::Submits { arrived, .. } => *arrived,
         _ => Ticks(0),

@@ -90,17 +90,21 @@ impl Compaction {
         }
     }
 
-    pub(super) fn applied(&mut self, entry_bytes: usize) {
+    pub(super) fn record_applied(&mut self, entry_bytes: usize) {
         self.log_bytes += entry_bytes as u64;
     }
 
-    pub(super) fn written(&mut self, file_bytes: u64) {
+    pub(super) fn record_written(&mut self, file_bytes: u64) {
         self.is_writing = false;
         self.former_file_bytes = std::mem::replace(&mut self.file_bytes, file_bytes);
     }
 
     /// Continues from a peer's snapshot. Returns the image that is now obsolete.
-    pub(super) fn installed(&mut self, machine: &Machine, file_bytes: u64) -> Option<Machine> {
+    pub(super) fn record_installed(
+        &mut self,
+        machine: &Machine,
+        file_bytes: u64,
+    ) -> Option<Machine> {
         let installed = Self {
             former_file_bytes: self.file_bytes,
             is_writing: self.is_writing,
@@ -134,12 +138,12 @@ fn estimate_file_bytes(machine: &Machine) -> u64 {
 }
 
 /// Lowers a threshold by one sixteenth per step.
-fn earlier(threshold: u64, steps: u64) -> u64 {
+fn lower_threshold(threshold: u64, steps: u64) -> u64 {
     threshold - threshold / (2 * STAGGER_STEPS) * steps
 }
 
 /// Raises a threshold by one sixteenth per step.
-fn later(threshold: u64, steps: u64) -> u64 {
+fn raise_threshold(threshold: u64, steps: u64) -> u64 {
     threshold + threshold / (2 * STAGGER_STEPS) * steps
 }
 
@@ -157,7 +161,7 @@ impl<W> Replica<W> {
     }
 
     /// Records the size of an older snapshot file that was found at startup.
-    pub(crate) fn found_former_snapshot(&mut self, bytes: u64) {
+    pub(crate) fn record_previous_snapshot(&mut self, bytes: u64) {
         self.compaction.former_file_bytes = bytes;
     }
 
@@ -169,7 +173,7 @@ impl<W> Replica<W> {
     }
 
     /// Records that the disk had no space for the file in progress.
-    pub(crate) fn snapshot_did_not_fit(&mut self) {
+    pub(crate) fn on_snapshot_no_space(&mut self) {
         self.request_snapshot(true);
         self.compaction.retry_at = Ticks(self.now.0 + RETRY_TICKS);
     }
@@ -198,7 +202,7 @@ impl<W> Replica<W> {
     pub(super) fn drop_old_images(&mut self) {
         let stored_bytes = self.machine.stored_bytes();
         if self.compaction.held_bytes.max(stored_bytes) > 0 {
-            self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
+            self.out.discard.extend(self.reads.past.reset(&self.machine));
             self.compaction.held_bytes = stored_bytes;
         }
     }
@@ -210,7 +214,7 @@ impl<W> Replica<W> {
     /// Returns the latest image of the queue that can be rolled forward to `index`.
     pub(super) fn image_before(&self, index: Index) -> Option<&Machine> {
         let snapshot = self.compaction.snapshot.iter().filter(|it| it.applied_index() <= index);
-        let past = self.reads.past.before(index)?;
+        let past = self.reads.past.image_before(index)?;
         snapshot.chain([past]).max_by_key(|image| image.applied_index())
     }
 
@@ -222,19 +226,19 @@ impl<W> Replica<W> {
             self.compaction.snapshot_index = index;
             self.out.discard.extend(self.compaction.snapshot.replace(self.machine.clone()));
         }
-        self.begin_file();
+        self.begin_snapshot_file();
         // The images for point-in-time reads have a size limit. Drop the snapshot once one of those
         // images supersedes it.
         let is_superseded = |snapshot: &mut Machine| {
             self.reads
                 .past
-                .before(index)
+                .image_before(index)
                 .is_some_and(|it| it.applied_index() >= snapshot.applied_index())
         };
         self.out.discard.extend(self.compaction.snapshot.take_if(is_superseded));
     }
 
-    fn begin_file(&mut self) {
+    fn begin_snapshot_file(&mut self) {
         let knows_members = !self.applied.configuration.voters.is_empty();
         if self.compaction.is_writing || !knows_members || self.now < self.compaction.retry_at {
             return;
@@ -246,7 +250,7 @@ impl<W> Replica<W> {
         let is_due = self.compaction.is_requested
             || has_shrunk
             || self.has_grown(estimate, steps)
-            || self.frees_disk(estimate, replaced.saturating_sub(estimate));
+            || self.is_snapshot_worthwhile(estimate, replaced.saturating_sub(estimate));
         if !is_due || !self.fits_on_disk() {
             return;
         }
@@ -281,20 +285,20 @@ impl<W> Replica<W> {
     /// Returns whether the log is long enough to be replaced by a file of about `estimate` bytes.
     fn has_grown(&self, estimate: u64, steps: u64) -> bool {
         let Compaction { file_index, log_bytes, file_bytes, .. } = self.compaction;
-        let entries_max = earlier(WINDOW_ENTRIES_MAX as u64, steps);
+        let entries_max = lower_threshold(WINDOW_ENTRIES_MAX as u64, steps);
         let has_many_entries = Compaction::entries_since(&self.machine, file_index) > entries_max
             && self.config.snapshot_bytes_min <= SNAPSHOT_BYTES_DEFAULT;
         // If the queue only grows, the log never becomes larger than the estimate. The log is
         // therefore also compared with the last file.
-        let bytes_max = earlier(self.config.snapshot_bytes_min.max(file_bytes), steps);
+        let bytes_max = lower_threshold(self.config.snapshot_bytes_min.max(file_bytes), steps);
         // An earlier file would be larger than the log that it replaces.
-        let is_worthwhile = log_bytes >= later(estimate, steps);
+        let is_worthwhile = log_bytes >= raise_threshold(estimate, steps);
         has_many_entries && is_worthwhile || log_bytes > bytes_max
     }
 
     /// Returns whether the files are much larger than the queue.
     fn has_shrunk(&self, steps: u64) -> bool {
-        let queue_bytes = earlier(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
+        let queue_bytes = lower_threshold(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
         self.compaction.bytes_in_files() / RECLAIM_RATIO > queue_bytes
     }
 }

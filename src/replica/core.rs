@@ -25,7 +25,7 @@ use crate::replica::leader::worker_liveness::STOOD_STILL_TICKS;
 use crate::replica::leader::{LeaderState, PendingAssignments};
 use crate::replica::log_clock::LogClock;
 use crate::replica::membership::{ClusterKnowledge, level};
-use crate::replica::outcomes::stale_reports;
+use crate::replica::outcomes::count_stale_reports;
 use crate::replica::payloads;
 use crate::replica::proposal_cache::ProposalCache;
 use crate::replica::purge_log::PurgeLog;
@@ -68,7 +68,7 @@ pub struct Config {
 
 /// A received snapshot that Raft has not yet accepted or rejected.
 #[derive(Debug)]
-struct Incoming {
+struct IncomingSnapshot {
     meta: SnapshotMeta,
     bytes: u64,
     machine: Box<Machine>,
@@ -89,7 +89,7 @@ pub(super) struct Step {
     pub(super) cycle_searches: CycleSearchBudget,
     /// Set if a Raft timer, such as the heartbeat timer, expires in this turn.
     pub(super) is_raft_due: bool,
-    incoming: Option<Incoming>,
+    incoming: Option<IncomingSnapshot>,
     ended_jobs: Vec<JobId>,
     assigned_workers: BTreeSet<WorkerId>,
     has_changed_jobs: bool,
@@ -203,7 +203,7 @@ impl<W> Replica<W> {
     /// # Panics
     /// Panics if an invariant of the replica is broken.
     pub fn turn(&mut self, turn: Turn, inputs: impl IntoIterator<Item = Input<W>>) -> Output<W> {
-        let before = self.progress();
+        let before = self.progress_marker();
         let elapsed = self.begin_turn(turn);
         self.receive(inputs, elapsed);
         self.propose_requests();
@@ -212,16 +212,16 @@ impl<W> Replica<W> {
             // The log has an entry that this version cannot apply, so stop responding.
             return std::mem::take(&mut self.out);
         }
-        self.follow_leadership();
+        self.sync_leader_state();
         self.acknowledge_heartbeats();
         // Most turns only record the progress of the disk or of a peer. Such turns skip most of the
         // remaining phases.
         let has_news = elapsed.0 > 0
             || self.step.has_new_work
-            || !self.is_settled()
-            || self.progress() != before;
+            || !self.is_caught_up()
+            || self.progress_marker() != before;
         if has_news && self.leader.is_some() && !self.step.defers_apply {
-            self.lead();
+            self.run_leader_tasks();
             self.flush_effects();
         }
         self.serve_reads();
@@ -234,7 +234,7 @@ impl<W> Replica<W> {
     /// Advances the clocks, and returns the time since the last turn.
     fn begin_turn(&mut self, turn: Turn) -> Ticks {
         let elapsed = Ticks(turn.now.0.saturating_sub(self.now.0));
-        self.step.has_new_work = !self.is_settled();
+        self.step.has_new_work = !self.is_caught_up();
         self.step.cycle_searches = CycleSearchBudget::default();
         self.now = self.now.max(turn.now);
         self.wall = turn.wall;
@@ -261,22 +261,22 @@ impl<W> Replica<W> {
         }
         self.release_backlog();
         for input in inputs {
-            self.take(input);
+            self.handle_input(input);
         }
         self.step.is_raft_due = elapsed > idle;
         if self.step.is_raft_due {
             self.raft.tick(Ticks(elapsed - idle));
             self.resign_if_stalled();
         }
-        self.follow_leadership();
+        self.sync_leader_state();
     }
 
     fn propose_requests(&mut self) {
         self.release_backlog();
         self.propose_drafts();
         self.refill_slots();
-        self.hand_over();
-        self.ask_reads();
+        self.transfer_before_shutdown();
+        self.request_read_index();
     }
 
     /// Sends new entries to the disk and the peers, and applies committed entries. If a turn has
@@ -287,7 +287,7 @@ impl<W> Replica<W> {
         let starts_io =
             effects.as_ref().is_some_and(|it| it.persist.is_some() || !it.send.is_empty());
         self.step.defers_apply = starts_io && !self.step.defers_apply && self.raft.has_ready();
-        self.carry_out(effects);
+        self.execute_effects(effects);
         if let Some(incoming) = self.step.incoming.take() {
             // The snapshot was not installed, because its entries are already committed on this
             // node.
@@ -295,24 +295,24 @@ impl<W> Replica<W> {
         }
         if !self.step.defers_apply {
             let effects = self.raft.effects_to_apply();
-            self.carry_out(effects);
+            self.execute_effects(effects);
         }
     }
 
     /// Serves long polls, expires requests, compacts the log and publishes the view.
     fn maintain(&mut self) {
         self.serve_parked();
-        self.expire();
+        self.expire_requests();
         self.compact();
         self.check_health();
-        self.seek_readiness();
+        self.check_readiness();
         self.log_bootstrap_state();
         self.purge_log.flush(self.now, self.stopping);
         if !self.reads.arriving.is_empty() {
-            self.ask_reads();
+            self.request_read_index();
             self.flush_effects();
         }
-        self.publish();
+        self.publish_view();
     }
 
     fn finish_turn(&mut self) -> Output<W> {
@@ -322,7 +322,7 @@ impl<W> Replica<W> {
         std::mem::take(&mut self.out)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress_marker(&self) -> Progress {
         Progress {
             applied_index: self.machine.applied_index(),
             configuration_index: self.raft.configuration_index(),
@@ -332,7 +332,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether this node has caught up with its leader and is not healing.
-    fn is_settled(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         self.readiness.is_ready() && !self.raft.is_healing()
     }
 
@@ -340,7 +340,7 @@ impl<W> Replica<W> {
     /// each heartbeat.
     pub(crate) fn wake_at(&self) -> Ticks {
         let ticks = self.raft.ticks_until_due();
-        let is_busy = !self.is_settled()
+        let is_busy = !self.is_caught_up()
             || self.stopping
             || !self.backlog.is_empty()
             || self.leader.is_some() && self.has_timer_within(ticks);
@@ -372,30 +372,30 @@ impl<W> Replica<W> {
         self.raft.set_window_bytes_min(bytes);
     }
 
-    fn take(&mut self, input: Input<W>) {
+    fn handle_input(&mut self, input: Input<W>) {
         self.step.has_new_work |= !matches!(input, Input::Persisted { .. } | Input::Peer { .. });
         match input {
             Input::Persisted { seq } => self.raft.persisted(seq),
-            Input::LogRead { token, result } => self.log_read(token, result),
+            Input::LogRead { token, result } => self.on_log_read(token, result),
             Input::Released { first_index } => {
                 self.raft.log_released(first_index);
-                self.out.discard.extend(self.reads.past.released(first_index));
+                self.out.discard.extend(self.reads.past.release_before(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
-                self.compaction.written(bytes);
+                self.compaction.record_written(bytes);
                 self.raft.snapshot_written(&meta);
                 self.out.release = Some(self.releasable_index().min(meta.index));
-                self.snapshot_took_space();
+                self.record_snapshot_written();
             }
-            Input::Peer { from, dir, message } => self.peer(from, dir, message),
-            Input::Met { who, met } => self.meet(who, met),
+            Input::Peer { from, dir, message } => self.on_peer_message(from, dir, message),
+            Input::Met { who, met } => self.record_peer(who, met),
             Input::PeerLost(id) => {
-                self.forget_level(id);
+                self.clear_peer_level(id);
                 self.raft.peer_lost(id);
             }
             Input::SnapshotOffered { from, dir, term, meta } => {
                 let offer = Message::InstallSnapshot { term, meta };
-                if self.listens_to(from, dir, &offer) {
+                if self.accepts_message(from, dir, &offer) {
                     self.raft.step(from, offer);
                 }
             }
@@ -405,7 +405,7 @@ impl<W> Replica<W> {
                     self.out.discard.push(*machine);
                     return;
                 }
-                let arrived = Incoming { meta: meta.clone(), bytes, machine };
+                let arrived = IncomingSnapshot { meta: meta.clone(), bytes, machine };
                 if let Some(old) = self.step.incoming.replace(arrived) {
                     self.out.discard.push(*old.machine);
                 }
@@ -419,13 +419,13 @@ impl<W> Replica<W> {
             }
             Input::Memory(memory) => self.observe_memory(memory),
             Input::Disk(space) => self.look_at_disk(space),
-            Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.votes(id) => {}
+            Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.is_voter(id) => {}
             Input::PeerShort(id) => self.capacity.memory.peers.record_shortage(id, self.now),
             Input::PeerDiskShort(id) => {
                 self.capacity.older_full_disks.record_shortage(id, self.now)
             }
             Input::Look { waiter } => {
-                let look = self.look();
+                let look = self.local_state();
                 self.out.answers.push((waiter, crate::replica::view::Answer::Look(Box::new(look))));
             }
             Input::Stop => self.stopping = true,
@@ -436,10 +436,10 @@ impl<W> Replica<W> {
     /// because [`Replica::replicate_and_apply`] has already reached the limit for this turn.
     fn flush_effects(&mut self) {
         let effects = self.raft.effects_unapplied();
-        self.carry_out(effects);
+        self.execute_effects(effects);
     }
 
-    fn carry_out(&mut self, effects: Option<Effects>) {
+    fn execute_effects(&mut self, effects: Option<Effects>) {
         let Some(effects) = effects else { return };
         let Effects {
             persist,
@@ -459,7 +459,7 @@ impl<W> Replica<W> {
             self.out.persist = Some(batch);
         }
         if let Some(meta) = install {
-            self.install(&meta);
+            self.install_snapshot(&meta);
         }
         for entry in apply {
             if self.out.unknown.is_none() {
@@ -470,7 +470,7 @@ impl<W> Replica<W> {
         let entries_max = if is_bulk { BULK_ENTRIES_PER_TURN_MAX } else { usize::MAX };
         self.raft.set_apply_entries_max(entries_max.min(self.config.raft.apply_entries_max));
         for (to, message) in send {
-            let envelope = self.envelope(to, message);
+            let envelope = self.wrap_message(to, message);
             self.out.send.push((to, envelope));
         }
         self.out.read_log.append(&mut read_log);
@@ -479,13 +479,13 @@ impl<W> Replica<W> {
         self.out.offers.append(&mut offers);
         for read in reads {
             for refused in self.reads.rounds.confirmed(read.token, read.index) {
-                self.refuse_read(refused);
+                self.reject_read(refused);
             }
         }
     }
 
-    fn install(&mut self, meta: &SnapshotMeta) {
-        let Incoming { meta: received, bytes, machine } = self
+    fn install_snapshot(&mut self, meta: &SnapshotMeta) {
+        let IncomingSnapshot { meta: received, bytes, machine } = self
             .step
             .incoming
             .take()
@@ -497,20 +497,20 @@ impl<W> Replica<W> {
         self.applied.term = meta.term;
         self.applied.configuration = meta.configuration.clone();
         self.clock.observe(self.machine.now(), self.now);
-        self.out.discard.extend(self.compaction.installed(&self.machine, bytes));
+        self.out.discard.extend(self.compaction.record_installed(&self.machine, bytes));
         if let Some(leader) = &mut self.leader {
             leader.assignments = PendingAssignments::default();
         }
         for waiting in self.waiters.take_to(meta.index) {
             for waiter in waiting.waits.into_waiters() {
                 // The snapshot does not show whether this proposal was committed.
-                self.refuse(waiter, Refusal::deadline_exceeded());
+                self.reject(waiter, Refusal::deadline_exceeded());
             }
         }
         self.reads.history.begin_anew(meta.index);
-        self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
+        self.out.discard.extend(self.reads.past.reset(&self.machine));
         self.notify_held_jobs();
-        self.park_again();
+        self.recheck_parked();
     }
 
     fn apply(&mut self, entry: &Entry) {
@@ -521,7 +521,7 @@ impl<W> Replica<W> {
             entry.index
         );
         self.applied.term = entry.term;
-        self.compaction.applied(entry.weight());
+        self.compaction.record_applied(entry.weight());
         let (mut changed, mut closed_batch) = (0, None);
         let outcome = match entry.kind {
             EntryKind::Noop | EntryKind::Configuration => {
@@ -558,13 +558,13 @@ impl<W> Replica<W> {
                 changed = applied.changes.len();
                 self.step.has_changed_jobs |= changed > 0;
                 let wall = self.machine.wall();
-                self.rates.follow_step(wall);
-                self.rates.note_applied(&self.machine, &applied.changes);
-                self.rates.note_ended(&mut self.machine, entry.term, self.now);
-                self.rates.note_stale(stale_reports(&applied.outcome));
+                self.rates.reset_after_clock_step(wall);
+                self.rates.record_applied(&self.machine, &applied.changes);
+                self.rates.record_finished(&mut self.machine, entry.term, self.now);
+                self.rates.note_stale(count_stale_reports(&applied.outcome));
                 self.reads.history.push(entry.index, wall, applied.changes);
                 for event in applied.events {
-                    self.note(event);
+                    self.handle_event(event);
                 }
                 if let Command::CloseBatch(callback) = stamped.command {
                     closed_batch = Some(callback);
@@ -572,20 +572,24 @@ impl<W> Replica<W> {
                 Some(applied.outcome)
             }
         };
-        self.out.discard.extend(self.reads.past.applied(entry.weight(), changed, &self.machine));
+        self.out.discard.extend(self.reads.past.record_applied(
+            entry.weight(),
+            changed,
+            &self.machine,
+        ));
         if let Some(leader) = &mut self.leader {
-            leader.assignments.applied(entry.index);
-            leader.refills.applied(entry.index);
+            leader.assignments.remove_applied(entry.index);
+            leader.refills.remove_applied(entry.index);
         }
         while let Some(waiting) = self.waiters.take(entry.index) {
             if waiting.term == entry.term {
-                self.answer_entry(waiting.waits, outcome.as_ref(), closed_batch);
+                self.respond_to_entry(waiting.waits, outcome.as_ref(), closed_batch);
                 continue;
             }
             // Another entry was committed at this index, so the proposal will never be committed.
             for waiter in waiting.waits.into_waiters() {
-                let refusal = self.displaced();
-                self.refuse(waiter, refusal);
+                let refusal = self.displaced_error();
+                self.reject(waiter, refusal);
             }
         }
     }
@@ -602,7 +606,7 @@ impl<W> Replica<W> {
         ));
     }
 
-    fn note(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Assigned { worker, incarnation, job, fence } => {
                 if self.is_local(&worker, incarnation) {
@@ -651,7 +655,7 @@ impl<W> Replica<W> {
         arrived: Ticks,
         waits: Waits<W>,
     ) -> Option<Index> {
-        match self.name_cluster().and_then(|()| self.append_command(command)) {
+        match self.initialize_cluster().and_then(|()| self.append_command(command)) {
             Ok(index) => {
                 if !matches!(waits, Waits::Nobody) {
                     self.waiters.add(index, self.raft.term(), arrived, waits);
@@ -660,8 +664,8 @@ impl<W> Replica<W> {
             }
             Err(error) => {
                 for waiter in waits.into_waiters() {
-                    let refusal = self.not_proposed(&error);
-                    self.refuse(waiter, refusal);
+                    let refusal = self.proposal_error(&error);
+                    self.reject(waiter, refusal);
                 }
                 None
             }
@@ -670,7 +674,7 @@ impl<W> Replica<W> {
 
     /// Stamps a command, appends it to the log, and returns its index.
     pub(super) fn append_command(&mut self, command: Command) -> Result<Index, ProposeError> {
-        let command = self.sign(command);
+        let command = self.attribute_to_caller(command);
         let (level, needed) = (self.raft.configuration().level, command.level());
         assert!(needed <= level || is_planted(Bug::BelowLevel), "{needed} is above level {level}");
         let (now, first) = self.next_stamp();
@@ -681,14 +685,14 @@ impl<W> Replica<W> {
         let data = codec::encode(&stamped);
         let bytes = data.len();
         let index = self.raft.propose(EntryKind::Command, vec![data])?;
-        self.note_revocation(index, &stamped.command);
+        self.record_revocation(index, &stamped.command);
         if let Some(leader) = &mut self.leader {
-            leader.refills.proposed(index, &stamped.command);
+            leader.refills.record_proposed(index, &stamped.command);
         }
         // A large payload must be a slice of the entry. Such a command is therefore decoded again
         // instead of being cached.
-        if !payloads::has_large(&stamped.command) {
-            self.proposal_cache.keep(index, self.raft.term(), bytes, stamped);
+        if !payloads::has_large_payload(&stamped.command) {
+            self.proposal_cache.insert(index, self.raft.term(), bytes, stamped);
         }
         Ok(index)
     }
@@ -697,12 +701,12 @@ impl<W> Replica<W> {
     fn serve_parked(&mut self) {
         for job in std::mem::take(&mut self.step.ended_jobs) {
             for (waiter, ids) in self.reads.parked.job_ended(job) {
-                self.answer_waited(waiter, ids);
+                self.respond_to_wait(waiter, ids);
             }
         }
         while let Some(worker) = self.step.assigned_workers.pop_first() {
             for (waiter, parked, deadline) in self.reads.parked.worker_given(&worker) {
-                self.reserve_again(waiter, parked, deadline);
+                self.recheck_reserve(waiter, parked, deadline);
             }
         }
         if std::mem::take(&mut self.step.has_changed_jobs) {
@@ -716,7 +720,7 @@ impl<W> Replica<W> {
 
     /// Transfers leadership before shutdown. This is called in every turn. A transfer that is in
     /// progress continues. If a transfer has failed, another follower may now be ready.
-    fn hand_over(&mut self) {
+    fn transfer_before_shutdown(&mut self) {
         if self.stopping
             && self.leader.is_some()
             && let Ok(to) = self.raft.transfer(self.successor())

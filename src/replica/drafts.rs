@@ -15,10 +15,10 @@ use crate::wire::message::{Refusal, Reply};
 
 /// Maximum number of jobs or reports per entry. A request is never split, so the last request may
 /// take the entry over this limit.
-const SHARED_MAX: usize = 128;
+const ENTRY_ITEMS_MAX: usize = 128;
 
 /// Maximum bytes per entry. The last request may take the entry over this limit too.
-const SHARED_BYTES_MAX: usize = 256 << 10;
+const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Drafts<W> {
@@ -63,7 +63,7 @@ impl<T, R> Draft<T, R> {
     }
 
     fn is_full(&self) -> bool {
-        self.items.len() >= SHARED_MAX || self.bytes >= SHARED_BYTES_MAX
+        self.items.len() >= ENTRY_ITEMS_MAX || self.bytes >= ENTRY_BYTES_MAX
     }
 }
 
@@ -86,14 +86,15 @@ impl<W> Replica<W> {
     }
 
     /// Adds reports to the next entry. None of them may say what happens next.
-    pub(super) fn update(&mut self, updates: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+    pub(super) fn draft_reports(&mut self, updates: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         if updates.is_empty() {
-            self.answer(waiter, Reply::Updated(Vec::new()));
+            self.respond(waiter, Reply::Updated(Vec::new()));
             return;
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        if let Some(refusal) = updates.iter().find_map(|it| self.oversized_output(&it.update)) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = updates.iter().find_map(|it| self.oversized_output_error(&it.update))
+        {
+            return self.reject(waiter, refusal);
         }
         self.drafts.updates.requests.push(Report { waiter, count: updates.len() });
         let level = self.raft.configuration().level;
@@ -119,13 +120,13 @@ impl<W> Replica<W> {
     }
 
     /// Adds a checkpoint to the next entry.
-    pub(super) fn write_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
+    pub(super) fn draft_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
-        let refusal = write.fault().map(Refusal::invalid);
-        let refusal = refusal.or_else(|| self.below_level(Level::RESILIENCE));
-        if let Some(refusal) = refusal.or_else(|| self.no_disk_for_checkpoint(bytes)) {
-            return self.refuse(waiter, refusal);
+        let refusal = write.validation_error().map(Refusal::invalid);
+        let refusal = refusal.or_else(|| self.level_rejection(Level::RESILIENCE));
+        if let Some(refusal) = refusal.or_else(|| self.checkpoint_disk_rejection(bytes)) {
+            return self.reject(waiter, refusal);
         }
         self.drafts.checkpoints.requests.push(Report { waiter, count: 1 });
         self.drafts.checkpoints.add(write, bytes, arrived);
@@ -136,7 +137,7 @@ impl<W> Replica<W> {
 
     /// Rejects a report with more output than its job can keep. The state machine truncates up to
     /// [`OUTPUT_BYTES_MAX`] bytes instead, because older workers know no other limit.
-    pub(super) fn oversized_output(&self, update: &StatusUpdate) -> Option<Refusal> {
+    pub(super) fn oversized_output_error(&self, update: &StatusUpdate) -> Option<Refusal> {
         let len = update.verdict.output.len();
         if len <= OUTPUT_BYTES_MAX {
             return None;
@@ -165,7 +166,12 @@ impl<W> Replica<W> {
 
     /// Proposes the drafts first and the command second. The requests of one connection thus start
     /// in order (see `wire-spec.md`).
-    pub(super) fn propose_next(&mut self, command: Command, arrived: Ticks, waits: Waits<W>) {
+    pub(super) fn propose_after_drafts(
+        &mut self,
+        command: Command,
+        arrived: Ticks,
+        waits: Waits<W>,
+    ) {
         self.propose_drafts();
         self.propose(command, arrived, waits);
     }
@@ -173,7 +179,7 @@ impl<W> Replica<W> {
     fn propose_jobs(&mut self) {
         if let Some(arrived) = self.drafts.jobs.arrived {
             let draft = std::mem::take(&mut self.drafts.jobs);
-            let pairs = self.placed(&draft.items);
+            let pairs = self.place_jobs(&draft.items);
             let waits = Waits::Submits(draft.requests);
             if self.propose(Command::SubmitJob(draft.items), arrived, waits).is_some() {
                 self.assign_placed(pairs);
@@ -195,7 +201,7 @@ impl<W> Replica<W> {
             let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
             let summaries = Refills::summarize(&draft.items);
-            if let Some(index) = self.propose(reporting(draft.items), arrived, waits)
+            if let Some(index) = self.propose(report_command(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {
                 leader.refills.add_reports(index, summaries);
@@ -205,7 +211,7 @@ impl<W> Replica<W> {
 }
 
 /// Returns the oldest command that can carry these reports.
-fn reporting(reports: Vec<AttemptReport>) -> Command {
+fn report_command(reports: Vec<AttemptReport>) -> Command {
     if !reports.iter().all(AttemptReport::is_plain) {
         return Command::ReportAttempts(reports);
     }

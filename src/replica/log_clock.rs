@@ -28,7 +28,7 @@ pub struct LogClock {
     /// When `stamp` was set.
     at: Ticks,
     /// The half millisecond that is left over from running at half speed.
-    half: u64,
+    half_ms: u64,
     /// Each peer's wall clock, and when it was read, in the order of the ids.
     readings: Vec<(NodeId, (Millis, Ticks))>,
     offset: Offset,
@@ -54,7 +54,7 @@ impl LogClock {
         Self {
             stamp,
             at: now,
-            half: 0,
+            half_ms: 0,
             readings: Vec::new(),
             offset: Offset::Unsupported,
             anchor: None,
@@ -76,7 +76,7 @@ impl LogClock {
         if stamp > self.stamp {
             self.stamp = stamp;
             self.at = now;
-            self.half = 0;
+            self.half_ms = 0;
         }
     }
 
@@ -91,8 +91,8 @@ impl LogClock {
 
     /// Returns the timestamp for an entry proposed now, in a cluster with `voters` voters.
     pub fn stamp(&mut self, wall: Millis, now: Ticks, voters: usize) -> Millis {
-        let steady = running((self.stamp, self.at), now);
-        (self.stamp, self.half) = self.next(wall, now, voters);
+        let steady = extrapolate((self.stamp, self.at), now);
+        (self.stamp, self.half_ms) = self.next_stamp(wall, now, voters);
         self.at = now;
         self.has_skipped_downtime |= self.stamp.since(steady) >= LONG_DOWNTIME_MS;
         if self.anchor.is_none() {
@@ -118,7 +118,7 @@ impl LogClock {
     /// Returns the timestamp that an entry proposed now would get.
     #[must_use]
     pub fn peek(&self, wall: Millis, now: Ticks, voters: usize) -> Millis {
-        self.next(wall, now, voters).0
+        self.next_stamp(wall, now, voters).0
     }
 
     /// Returns how far `time` is ahead of a majority of the wall clocks. The result is negative if
@@ -135,26 +135,29 @@ impl LogClock {
     }
 
     /// Returns a peer's wall clock, if it was read recently.
-    pub(super) fn reading(&self, peer: NodeId, now: Ticks) -> Option<Millis> {
+    pub(super) fn peer_clock(&self, peer: NodeId, now: Ticks) -> Option<Millis> {
         let (_, reading) = self.readings.iter().find(|(id, _)| *id == peer)?;
-        (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX).then(|| running(*reading, now))
+        (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX).then(|| extrapolate(*reading, now))
     }
 
-    /// Computes the next timestamp and the new value of `half`.
-    fn next(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
-        let steady = running((self.stamp, self.at), now);
+    /// Computes the next timestamp and the new value of `half_ms`.
+    fn next_stamp(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
+        let steady = extrapolate((self.stamp, self.at), now);
         let median = match (self.median(wall, now, voters), self.offset) {
-            (None, _) => return (steady, self.half),
+            (None, _) => return (steady, self.half_ms),
             (Some(_), Offset::Unknown) => {
-                return (self.anchor.map_or(steady, |it| running(it, now).max(steady)), self.half);
+                return (
+                    self.anchor.map_or(steady, |it| extrapolate(it, now).max(steady)),
+                    self.half_ms,
+                );
             }
             (Some(median), Offset::Unsupported) => median,
             (Some(median), Offset::Known(offset_ms)) => {
                 let median = Millis(median.0.saturating_add_signed(offset_ms.saturating_neg()));
                 if median.0.abs_diff(steady.0) > TOLERANCE_MS {
                     let anchor = self.anchor.filter(|_| !is_planted(Bug::DurationsFollowJumps));
-                    let elapsed = anchor.map_or(median, |it| running(it, now).min(median));
-                    return (elapsed.max(steady), self.half);
+                    let elapsed = anchor.map_or(median, |it| extrapolate(it, now).min(median));
+                    return (elapsed.max(steady), self.half_ms);
                 }
                 median
             }
@@ -163,7 +166,7 @@ impl LogClock {
             return (median, 0);
         }
         // Do not fall behind the median.
-        let halves = steady.since(self.stamp) + self.half;
+        let halves = steady.since(self.stamp) + self.half_ms;
         (Millis(self.stamp.0 + halves / 2).max(median), halves % 2)
     }
 
@@ -196,7 +199,7 @@ impl LogClock {
             if now.0.saturating_sub(at.0) <= READING_AGE_MAX
                 && let Some(place) = clocks.get_mut(count)
             {
-                *place = running((shown, at), now);
+                *place = extrapolate((shown, at), now);
                 count += 1;
             }
         }
@@ -206,7 +209,7 @@ impl LogClock {
 }
 
 /// Returns what a clock shows now, given what it showed earlier.
-fn running((shown, at): (Millis, Ticks), now: Ticks) -> Millis {
+fn extrapolate((shown, at): (Millis, Ticks), now: Ticks) -> Millis {
     Millis(shown.0.saturating_add(now.0.saturating_sub(at.0) * TICK_MS))
 }
 

@@ -28,11 +28,13 @@ pub(super) const RETRY_AFTER_MS: u64 = 50;
 
 /// Returns the response for an entry that belongs to one request. Returns `None` for outcomes that
 /// are handled elsewhere, and for the leader's own commands.
-pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
+pub(super) fn outcome_reply(outcome: &Outcome) -> Option<Reply> {
     Some(match outcome {
-        Outcome::Cancelled(results) => Reply::Cancelled(results.iter().map(cancelled).collect()),
+        Outcome::Cancelled(results) => {
+            Reply::Cancelled(results.iter().map(cancel_result).collect())
+        }
         Outcome::WorkerForgotten(ForgetOutcome::NotFound) => {
-            worker_changed(WorkerOutcome::NotFound)
+            worker_change_reply(WorkerOutcome::NotFound)
         }
         Outcome::WorkerForgotten(ForgetOutcome::Live) => {
             Reply::Refused(Refusal::failed_precondition(
@@ -43,20 +45,22 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::Released(count) | Outcome::WorkerForgotten(ForgetOutcome::Ended(count)) => {
             Reply::Released { count: u32::try_from(*count).unwrap_or(u32::MAX) }
         }
-        Outcome::QueueChanged(result) => queue_changed(result),
-        Outcome::Retried(results) => Reply::Retried(results.iter().map(retried).collect()),
-        Outcome::JobsChanged(results) => Reply::Retried(results.iter().map(changed).collect()),
-        Outcome::Purged(results) => Reply::Purged(results.iter().map(purged).collect()),
-        Outcome::WorkerChanged(result) => worker_changed(*result),
-        Outcome::ProgressNoted(result) => match updated(result) {
+        Outcome::QueueChanged(result) => queue_change_reply(result),
+        Outcome::Retried(results) => Reply::Retried(results.iter().map(retry_result).collect()),
+        Outcome::JobsChanged(results) => {
+            Reply::Retried(results.iter().map(change_result).collect())
+        }
+        Outcome::Purged(results) => Reply::Purged(results.iter().map(purge_result).collect()),
+        Outcome::WorkerChanged(result) => worker_change_reply(*result),
+        Outcome::ProgressNoted(result) => match report_result(result) {
             Ok(()) => Reply::ProgressNoted,
             Err(refusal) => Reply::Refused(refusal),
         },
         Outcome::LimitsChanged(limits) => Reply::Limits(limits.clone()),
-        Outcome::CronAdded(result) => cron_added(result),
-        Outcome::KeysChanged(result) => keys_changed(result),
+        Outcome::CronAdded(result) => add_cron_reply(result),
+        Outcome::KeysChanged(result) => token_change_reply(result),
         Outcome::Bulk(result) => bulk_state(result).map_or_else(Reply::Refused, Reply::BulkState),
-        Outcome::CommandDenied(id) => Reply::Refused(command_denied(*id)),
+        Outcome::CommandDenied(id) => Reply::Refused(command_denied_error(*id)),
         Outcome::Submitted(_)
         | Outcome::BatchClosed(_)
         | Outcome::SubmittedAtomic(_)
@@ -73,7 +77,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
     })
 }
 
-pub(super) fn no_room() -> Refusal {
+pub(super) fn queue_full_error() -> Refusal {
     let message = "the cluster has reached its limit on resident bytes. Jobs and --unique-for keys \
                    count toward this limit. Retry when jobs have finished or keys have expired, or \
                    raise the limit with `raftq cluster limits --resident-max SIZE`";
@@ -89,16 +93,16 @@ pub(super) fn submit_result(id: JobId, outcome: &SubmitOutcome) -> Result<Submit
         SubmitOutcome::AlreadyExists => Err(Refusal::already_exists(format!(
             "job {id} already exists with different content; use a new id for a new job"
         ))),
-        SubmitOutcome::Exhausted => Err(no_room()),
+        SubmitOutcome::Exhausted => Err(queue_full_error()),
         SubmitOutcome::Draining => Err(Refusal::failed_precondition(
             "the queue is being drained and accepts no new jobs; `queue resume` reopens it",
         )),
         SubmitOutcome::Invalid(fault) => Err(Refusal::invalid(fault.clone())),
-        SubmitOutcome::Untied(why) => Err(untied(*why)),
+        SubmitOutcome::Untied(why) => Err(dependency_rejection(*why)),
     }
 }
 
-pub(super) fn untied(why: Untied) -> Refusal {
+pub(super) fn dependency_rejection(why: Untied) -> Refusal {
     match why {
         Untied::NoPrerequisite(other) => Refusal::not_found(format!(
             "this job depends on job {other}, which was not found; omit the dependency if that \
@@ -126,15 +130,15 @@ pub(super) fn untied(why: Untied) -> Refusal {
              batch, so this job was not submitted; wait for that job, cancel it, or use another \
              key"
         )),
-        Untied::HolderIsCommand(holder) => command_denied(holder),
-        Untied::NotABatch(callback) => not_a_batch(callback),
+        Untied::HolderIsCommand(holder) => command_denied_error(holder),
+        Untied::NotABatch(callback) => not_a_batch_error(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(
             "the batch of job {callback} has finished and accepts no more jobs; open a new batch"
         )),
     }
 }
 
-pub(super) fn command_denied(id: JobId) -> Refusal {
+pub(super) fn command_denied_error(id: JobId) -> Refusal {
     let text = format!(
         "job {id} is a command, and this token does not allow commands: create a token with \
          `raftq token add --commands`"
@@ -144,11 +148,11 @@ pub(super) fn command_denied(id: JobId) -> Refusal {
 
 const OPEN_BATCH_HINT: &str = "create a batch with `raftq batch open` or the `hold` option";
 
-pub(super) fn not_a_batch(id: JobId) -> Refusal {
+pub(super) fn not_a_batch_error(id: JobId) -> Refusal {
     Refusal::failed_precondition(format!("job {id} is not a batch callback: {OPEN_BATCH_HINT}"))
 }
 
-pub(super) fn batch_closed(outcome: CloseOutcome, status: Option<Status>) -> Reply {
+pub(super) fn close_batch_reply(outcome: CloseOutcome, status: Option<Status>) -> Reply {
     match outcome {
         CloseOutcome::Closed(members) => match status {
             Some(status) => Reply::BatchClosedWithStatus(members, status),
@@ -161,7 +165,7 @@ pub(super) fn batch_closed(outcome: CloseOutcome, status: Option<Status>) -> Rep
     }
 }
 
-pub(super) fn submitted_atomic(ids: &[JobId], outcome: &AtomicOutcome, index: Index) -> Reply {
+pub(super) fn atomic_submit_reply(ids: &[JobId], outcome: &AtomicOutcome, index: Index) -> Reply {
     match outcome {
         Ok(created) => {
             let at = |submitted| Ok(Submitted { index: Some(index), ..submitted });
@@ -194,7 +198,7 @@ pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
     Refusal { message, item: u32::try_from(*position).ok(), ..refusal }
 }
 
-pub(super) fn updated(outcome: &UpdateOutcome) -> Result<(), Refusal> {
+pub(super) fn report_result(outcome: &UpdateOutcome) -> Result<(), Refusal> {
     match outcome {
         UpdateOutcome::Applied => Ok(()),
         UpdateOutcome::StaleFence { status, fence, worker } => {
@@ -210,7 +214,7 @@ pub(super) fn updated(outcome: &UpdateOutcome) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn checkpoint_written(outcome: &CheckpointOutcome) -> Reply {
+pub(super) fn checkpoint_reply(outcome: &CheckpointOutcome) -> Reply {
     Reply::Refused(match outcome {
         CheckpointOutcome::Applied(listing) => return Reply::Checkpoints(listing.clone()),
         CheckpointOutcome::NotRunning(status) => Refusal::stale_fence(format!(
@@ -227,7 +231,7 @@ pub(super) fn checkpoint_written(outcome: &CheckpointOutcome) -> Reply {
     })
 }
 
-pub(super) fn cancelled(outcome: &CancelOutcome) -> Result<Status, Refusal> {
+pub(super) fn cancel_result(outcome: &CancelOutcome) -> Result<Status, Refusal> {
     match outcome {
         CancelOutcome::Cancelled => Ok(Status::Cancelled),
         CancelOutcome::Ended(Status::Pending) => Err(Refusal::failed_precondition(format!(
@@ -240,7 +244,7 @@ pub(super) fn cancelled(outcome: &CancelOutcome) -> Result<Status, Refusal> {
     }
 }
 
-pub(super) fn worker_changed(outcome: WorkerOutcome) -> Reply {
+pub(super) fn worker_change_reply(outcome: WorkerOutcome) -> Reply {
     match outcome {
         WorkerOutcome::Changed { running } => Reply::WorkerChanged { running },
         WorkerOutcome::NotFound => Reply::Refused(Refusal::not_found(
@@ -253,7 +257,7 @@ pub(super) fn worker_changed(outcome: WorkerOutcome) -> Reply {
     }
 }
 
-pub(super) fn queue_changed(outcome: &QueueOutcome) -> Reply {
+pub(super) fn queue_change_reply(outcome: &QueueOutcome) -> Reply {
     match outcome {
         QueueOutcome::Changed { pending, running } => {
             Reply::QueueChanged(QueueChanged { pending: *pending, running: *running })
@@ -266,7 +270,7 @@ pub(super) fn queue_changed(outcome: &QueueOutcome) -> Reply {
     }
 }
 
-pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
+pub(super) fn retry_result(outcome: &RetryOutcome) -> Result<(), Refusal> {
     match outcome {
         RetryOutcome::Retried => Ok(()),
         RetryOutcome::Refused(status @ (Status::Failed | Status::Cancelled)) => {
@@ -292,7 +296,7 @@ pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
     }
 }
 
-fn changed(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
+fn change_result(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
     match outcome {
         Ok(()) => Ok(()),
         Err(ChangeError::Rejected(reason)) => Err(Refusal::failed_precondition(reason.clone())),
@@ -300,7 +304,7 @@ fn changed(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn purged(outcome: &PurgeOutcome) -> Result<(), Refusal> {
+pub(super) fn purge_result(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     match outcome {
         PurgeOutcome::Purged => Ok(()),
         PurgeOutcome::Open(status) => Err(Refusal::failed_precondition(format!(
@@ -336,17 +340,17 @@ fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
 /// Returns the error that a job would get from the action's own request.
 fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
     match why {
-        Rejection::NotFound => retried(&RetryOutcome::NotFound),
-        Rejection::Denied(id) => Err(command_denied(id)),
-        Rejection::Taken(other) => retried(&RetryOutcome::Taken(other)),
-        Rejection::Cycle(other) => retried(&RetryOutcome::Cycle(other)),
+        Rejection::NotFound => retry_result(&RetryOutcome::NotFound),
+        Rejection::Denied(id) => Err(command_denied_error(id)),
+        Rejection::Taken(other) => retry_result(&RetryOutcome::Taken(other)),
+        Rejection::Cycle(other) => retry_result(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {
-            Action::Cancel => cancelled(&CancelOutcome::Ended(status)).map(drop),
+            Action::Cancel => cancel_result(&CancelOutcome::Ended(status)).map(drop),
             Action::Retry
             | Action::RetryIgnoringAfter
             | Action::Restart
-            | Action::RestartIgnoringAfter => retried(&RetryOutcome::Refused(status)),
-            Action::Purge => purged(&PurgeOutcome::Open(status)),
+            | Action::RestartIgnoringAfter => retry_result(&RetryOutcome::Refused(status)),
+            Action::Purge => purge_result(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(
                 "{WRONG_STATUS}{}: only a pending job has a delay to skip",
                 status.as_str()
@@ -356,12 +360,12 @@ fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
 }
 
 /// Builds the response to a watch that timed out. The response tells the client where to resume.
-pub(super) fn nothing_changed(watch: &change_history::Watch, applied: Index) -> Reply {
+pub(super) fn empty_watch_reply(watch: &change_history::Watch, applied: Index) -> Reply {
     let next = Position::before(applied.next()).max(watch.after);
     Reply::Watched(Watched { events: Vec::new(), next })
 }
 
-pub(super) fn cron_added(outcome: &CronAddOutcome) -> Reply {
+pub(super) fn add_cron_reply(outcome: &CronAddOutcome) -> Reply {
     match outcome {
         CronAddOutcome::Created { next_ms } => {
             Reply::CronAdded(CronAdded { created: true, replaced: false, next_ms: *next_ms })
@@ -380,12 +384,12 @@ pub(super) fn cron_added(outcome: &CronAddOutcome) -> Reply {
             let text = format!("the limit of {CRONS_MAX} crons is reached: remove one");
             Reply::Refused(Refusal::failed_precondition(text))
         }
-        CronAddOutcome::Exhausted => Reply::Refused(no_room()),
+        CronAddOutcome::Exhausted => Reply::Refused(queue_full_error()),
         CronAddOutcome::Invalid(fault) => Reply::Refused(Refusal::invalid(fault.clone())),
     }
 }
 
-fn keys_changed(outcome: &KeyOutcome) -> Reply {
+fn token_change_reply(outcome: &KeyOutcome) -> Reply {
     let refusal = match outcome {
         KeyOutcome::Changed => return Reply::KeysChanged,
         KeyOutcome::NotFound => {
@@ -403,7 +407,7 @@ fn keys_changed(outcome: &KeyOutcome) -> Reply {
 }
 
 /// Counts the reports that an entry rejected for a stale fence.
-pub(super) fn stale_reports(outcome: &Outcome) -> usize {
+pub(super) fn count_stale_reports(outcome: &Outcome) -> usize {
     let Outcome::Updated(results) = outcome else { return 0 };
     results.iter().filter(|it| matches!(it, UpdateOutcome::StaleFence { .. })).count()
 }

@@ -13,12 +13,12 @@ use crate::queue::machine::Machine;
 use crate::queue::payload_store::{InEntry, Kept, STORED_BYTES_MIN, offset_in};
 use crate::raft::message::Entry;
 
-pub(super) fn has_large(command: &Command) -> bool {
-    large(command).next().is_some()
+pub(super) fn has_large_payload(command: &Command) -> bool {
+    large_payloads(command).next().is_some()
 }
 
 /// Iterates over the command's jobs that have a large payload.
-fn large(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
+fn large_payloads(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only submits contain payloads")]
     let jobs = match if let Command::By(_, inner) = command { inner } else { command } {
         Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => jobs.as_slice(),
@@ -37,7 +37,7 @@ pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEnt
     if entry.data.len() < STORED_BYTES_MIN {
         return Vec::new();
     }
-    let jobs = large(&stamped.command).filter_map(|(new, payload)| {
+    let jobs = large_payloads(&stamped.command).filter_map(|(new, payload)| {
         // A new job shares its payload with the entry. A job that already existed has its own copy.
         let kept = &machine.job(new.id)?.body;
         let Kept::Stored(body) = kept else { return None };
@@ -45,11 +45,11 @@ pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEnt
         let at = offset_in(&entry.data, &whole)?;
         Some(InEntry { index: entry.index, term: entry.term, at, body: Arc::clone(body) })
     });
-    jobs.chain(outputs(entry, &stamped.command, machine)).collect()
+    jobs.chain(large_outputs(entry, &stamped.command, machine)).collect()
 }
 
 /// Returns the large outputs that the state shares with an entry's reports.
-fn outputs(entry: &Entry, command: &Command, machine: &Machine) -> Vec<InEntry> {
+fn large_outputs(entry: &Entry, command: &Command, machine: &Machine) -> Vec<InEntry> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only reports contain outputs")]
     let updates: Vec<&StatusUpdate> = match command {
         _ if entry.data.len() <= OUTPUT_BYTES_MAX || !machine.has_kept_outputs() => Vec::new(),
@@ -65,7 +65,7 @@ fn outputs(entry: &Entry, command: &Command, machine: &Machine) -> Vec<InEntry> 
     let encoded = encoded_outputs(&entry.data, command).unwrap_or_default();
     let found = updates.into_iter().zip(encoded).filter_map(|(update, encoded)| {
         let job = machine.job(update.job)?;
-        let body = Arc::clone(job.stored(StoredPart::Output)?);
+        let body = Arc::clone(job.stored_part(StoredPart::Output)?);
         let (whole, reported) = (job.kept_output()?.bytes.here()?, &update.verdict.output);
         let is_shared = whole.as_ptr() == reported.as_ptr() && whole.len() == encoded.len();
         let at = offset_in(&entry.data, encoded).filter(|_| is_shared)?;

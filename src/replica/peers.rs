@@ -17,7 +17,7 @@ const DIGESTS_KEPT_MAX: usize = 64;
 
 /// What a replica knows about a peer outside Raft.
 #[derive(Debug, Default)]
-pub(super) struct PeerFacts {
+pub(super) struct PeerInfo {
     /// The data directory of the process that last sent a message with this node id.
     pub(super) dir: Option<DirId>,
     pub(super) applied_index: Index,
@@ -31,12 +31,12 @@ pub(super) struct PeerFacts {
 }
 
 impl<W> Replica<W> {
-    pub(super) fn peer(&mut self, from: NodeId, dir: DirId, message: PeerMessage) {
-        if message.group != 0 || !self.listens_to(from, dir, &message.message) {
+    pub(super) fn on_peer_message(&mut self, from: NodeId, dir: DirId, message: PeerMessage) {
+        if message.group != 0 || !self.accepts_message(from, dir, &message.message) {
             return;
         }
         // An append may have waited behind entries, so its reading is unreliable.
-        if self.votes(from) && !matches!(message.message, Message::AppendEntries { .. }) {
+        if self.is_voter(from) && !matches!(message.message, Message::AppendEntries { .. }) {
             self.clock.read(from, message.wall_ms, self.now);
         }
         let facts = self.cluster.peers.entry(from).or_default();
@@ -50,7 +50,7 @@ impl<W> Replica<W> {
 
     /// Returns whether Raft accepts a message. If Raft accepts the message, later responses for
     /// that node id go to the sender's data directory.
-    pub(super) fn listens_to(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
+    pub(super) fn accepts_message(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
         let listens = self.raft.admits(from, Some(dir), message);
         if listens {
             self.record_sender(from, dir);
@@ -60,12 +60,12 @@ impl<W> Replica<W> {
 
     /// Returns whether a node is a voter. Only voters may influence the log clock or cause submits
     /// to be rejected.
-    pub(super) fn votes(&self, id: NodeId) -> bool {
+    pub(super) fn is_voter(&self, id: NodeId) -> bool {
         self.raft.configuration().voter(id).is_some()
     }
 
     /// Adds this node's clock, applied index and digests to a message.
-    pub(super) fn envelope(&mut self, to: NodeId, message: Message) -> PeerMessage {
+    pub(super) fn wrap_message(&mut self, to: NodeId, message: Message) -> PeerMessage {
         let facts = self.cluster.peers.entry(to).or_default();
         let tells = matches!(message, Message::AppendReply { .. })
             && self.now.0.saturating_sub(facts.digests_sent.0) >= DIGEST_TICKS;

@@ -8,23 +8,23 @@ use crate::raft::message::Entry;
 use crate::types::{Index, Term};
 
 /// Maximum number of cached commands. Further commands are decoded from their entries.
-const KEPT_MAX: usize = 1024;
+const COMMANDS_MAX: usize = 1024;
 
 /// Maximum total size of the cached commands, measured as encoded entries. In memory, a command
 /// with many short words takes about twenty times its encoded size. A payload takes no extra space.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+const BYTES_MAX: usize = 8 << 20;
 
 /// The leader's proposed commands, until they are applied.
 ///
 /// Invariants: indexes increase, and `bytes` is the total size of the cached entries.
 #[derive(Debug, Default)]
 pub(super) struct ProposalCache {
-    kept: VecDeque<Own>,
+    commands: VecDeque<CachedCommand>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Own {
+struct CachedCommand {
     index: Index,
     term: Term,
     /// The size of the entry.
@@ -33,14 +33,14 @@ struct Own {
 }
 
 impl ProposalCache {
-    pub(super) fn keep(&mut self, index: Index, term: Term, bytes: usize, command: Stamped) {
+    pub(super) fn insert(&mut self, index: Index, term: Term, bytes: usize, command: Stamped) {
         // Commands at or after this index are from an earlier term, and were overwritten.
-        while self.kept.back().is_some_and(|last| last.index >= index) {
-            self.bytes -= self.kept.pop_back().map_or(0, |own| own.bytes);
+        while self.commands.back().is_some_and(|last| last.index >= index) {
+            self.bytes -= self.commands.pop_back().map_or(0, |own| own.bytes);
         }
-        if self.kept.len() < KEPT_MAX && self.bytes + bytes <= KEPT_BYTES_MAX {
+        if self.commands.len() < COMMANDS_MAX && self.bytes + bytes <= BYTES_MAX {
             self.bytes += bytes;
-            self.kept.push_back(Own { index, term, bytes, command });
+            self.commands.push_back(CachedCommand { index, term, bytes, command });
         }
     }
 
@@ -52,8 +52,8 @@ impl ProposalCache {
     /// Returns the cached command if the entry's index and term match. Drops all cached commands up
     /// to that index.
     pub(super) fn take(&mut self, entry: &Entry) -> Option<Stamped> {
-        while self.kept.front().is_some_and(|first| first.index <= entry.index) {
-            let own = self.kept.pop_front()?;
+        while self.commands.front().is_some_and(|first| first.index <= entry.index) {
+            let own = self.commands.pop_front()?;
             self.bytes -= own.bytes;
             if own.index == entry.index && own.term == entry.term {
                 debug_assert_eq!(codec::decode(&entry.data).as_ref(), Ok(&own.command));
@@ -80,37 +80,37 @@ mod tests {
         Entry { index: Index(index), term: Term(term), kind: EntryKind::Command, data }
     }
 
-    fn keep(own: &mut ProposalCache, index: u64, term: u64) {
-        own.keep(Index(index), Term(term), 1000, command(index));
+    fn insert(own: &mut ProposalCache, index: u64, term: u64) {
+        own.insert(Index(index), Term(term), 1000, command(index));
     }
 
     #[test]
     fn entry_of_another_term_misses_the_cache() {
         let mut own = ProposalCache::default();
-        (5..=7).for_each(|index| keep(&mut own, index, 2));
+        (5..=7).for_each(|index| insert(&mut own, index, 2));
         assert_eq!(own.take(&entry(5, 2, 5)), Some(command(5)));
         assert_eq!(own.take(&entry(6, 3, 9)), None, "another leader's");
-        keep(&mut own, 7, 4);
+        insert(&mut own, 7, 4);
         assert_eq!(own.take(&entry(7, 4, 7)), Some(command(7)));
-        assert_eq!((own.kept.len(), own.bytes), (0, 0));
+        assert_eq!((own.commands.len(), own.bytes), (0, 0));
     }
 
     #[test]
     fn what_was_skipped_by_a_snapshot_is_dropped() {
         let mut own = ProposalCache::default();
-        (1..=9).for_each(|index| keep(&mut own, index, 1));
+        (1..=9).for_each(|index| insert(&mut own, index, 1));
         assert_eq!(own.take(&entry(20, 3, 1)), None);
-        assert_eq!((own.kept.len(), own.bytes), (0, 0));
+        assert_eq!((own.commands.len(), own.bytes), (0, 0));
     }
 
     #[test]
     fn cache_is_bounded_by_count_and_bytes() {
         let mut own = ProposalCache::default();
-        (1..=2000).for_each(|index| keep(&mut own, index, 1));
-        assert_eq!(own.kept.len(), KEPT_MAX);
+        (1..=2000).for_each(|index| insert(&mut own, index, 1));
+        assert_eq!(own.commands.len(), COMMANDS_MAX);
         let mut own = ProposalCache::default();
-        (1..=20).for_each(|n| own.keep(Index(n), Term(1), 1 << 20, command(n)));
-        assert_eq!(own.bytes, KEPT_BYTES_MAX);
+        (1..=20).for_each(|n| own.insert(Index(n), Term(1), 1 << 20, command(n)));
+        assert_eq!(own.bytes, BYTES_MAX);
         assert_eq!(own.take(&entry(1, 1, 1)), Some(command(1)));
         assert_eq!(own.take(&entry(19, 1, 19)), None, "beyond the bound: read from its entry");
     }

@@ -3,7 +3,7 @@
 use crate::jobs::change::What;
 use crate::jobs::command::Outcome;
 use crate::jobs::job::Status;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::queue::machine::{Applied, Machine};
 use crate::types::{TICK_MS, Ticks};
 
@@ -54,7 +54,7 @@ impl PurgeLog {
             return;
         }
         let Self { by_limits, on_request, .. } = std::mem::take(self);
-        let jobs = |number| count(number, "failed job", "failed jobs");
+        let jobs = |number| format_count(number, "failed job", "failed jobs");
         if by_limits > 0 {
             log::warn!(
                 "purged {} that exceeded a retention limit; see `raftq cluster limits` and `raftq \

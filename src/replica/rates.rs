@@ -117,7 +117,7 @@ impl Ring {
         Self { step, newest: 0, counts: vec![Counts::default(); step.count()] }
     }
 
-    fn at(&mut self, number: u64) -> Option<&mut Counts> {
+    fn counts_mut(&mut self, number: u64) -> Option<&mut Counts> {
         let place = number % (self.counts.len() as u64);
         self.counts.get_mut(usize::try_from(place).ok()?)
     }
@@ -127,12 +127,12 @@ impl Ring {
         let number = now.0 / self.step.ms();
         let behind = (self.counts.len() as u64).min(number.saturating_sub(self.newest));
         for over in 0..behind {
-            if let Some(counts) = self.at(number - over) {
+            if let Some(counts) = self.counts_mut(number - over) {
                 *counts = Counts::default();
             }
         }
         self.newest = self.newest.max(number);
-        if let Some(counts) = self.at(number) {
+        if let Some(counts) = self.counts_mut(number) {
             counts.add(more);
         }
     }
@@ -194,21 +194,21 @@ pub struct Rates {
 impl Rates {
     /// Counts the changes of one entry.
     pub fn note(&mut self, now: Millis, changes: &[Change]) {
-        self.note_queues(now, changes, &BTreeSet::new());
+        self.record_queue_changes(now, changes, &BTreeSet::new());
     }
 
     /// Counts the changes of the entry that `machine` has just applied, and its submits by task.
-    pub(super) fn note_applied(&mut self, machine: &Machine, changes: &[Change]) {
-        self.note_queues(machine.wall(), changes, machine.postponed_jobs());
-        self.tasks.note_submits(machine, machine.wall(), changes);
+    pub(super) fn record_applied(&mut self, machine: &Machine, changes: &[Change]) {
+        self.record_queue_changes(machine.wall(), changes, machine.postponed_jobs());
+        self.tasks.record_submits(machine, machine.wall(), changes);
     }
 
     /// Counts by task the jobs and attempts that the last entry ended. `term` is that entry's.
-    pub(super) fn note_ended(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
+    pub(super) fn record_finished(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
         let wall = machine.wall();
         for work in machine.drain_ended_work() {
-            self.tasks.note_ended(&work, wall);
-            self.totals.note(&work, term, now);
+            self.tasks.record_finished(&work, wall);
+            self.totals.record(&work, term, now);
         }
     }
 
@@ -225,7 +225,12 @@ impl Rates {
         &self.tasks
     }
 
-    fn note_queues(&mut self, now: Millis, changes: &[Change], postponed: &BTreeSet<JobId>) {
+    fn record_queue_changes(
+        &mut self,
+        now: Millis,
+        changes: &[Change],
+        postponed: &BTreeSet<JobId>,
+    ) {
         let is_postponed = |change: &Change| {
             change.what == What::Retrying && change.job.is_some_and(|id| postponed.contains(&id))
         };
@@ -248,7 +253,7 @@ impl Rates {
     }
 
     /// Drops the series if their newest step is well after `now`, because time was set back.
-    pub(super) fn follow_step(&mut self, now: Millis) {
+    pub(super) fn reset_after_clock_step(&mut self, now: Millis) {
         if self.all.last.since(now) > STEP_BACK_MS_MAX {
             (self.all, self.queues, self.tasks, self.next_eviction) = Default::default();
         }
@@ -305,7 +310,7 @@ mod tests {
         Change { queue: Some(QueueName::new(queue).unwrap()), ..Change::new(what) }
     }
 
-    fn submitted(series: &Series, step: Step, count: usize, now: u64) -> Vec<u32> {
+    fn submit_counts(series: &Series, step: Step, count: usize, now: u64) -> Vec<u32> {
         series.last(step, count, Millis(now)).iter().map(|counts| counts.submitted).collect()
     }
 
@@ -318,11 +323,11 @@ mod tests {
         }
         let mail = rates.queue(&QueueName::new("mail").unwrap()).unwrap();
         let expected: Vec<u32> = (997..1000).map(|second| second % 7).collect();
-        assert_eq!(submitted(mail, Step::Second, 3, 999_500), expected);
-        assert_eq!(submitted(mail, Step::Second, 3, 1_001_000), [expected[2], 0, 0]);
-        assert_eq!(submitted(mail, Step::Second, 3, 9_999_000), [0, 0, 0]);
-        assert_eq!(submitted(mail, Step::Second, 900, 999_000).len(), 300);
-        let sum = |step, count| submitted(mail, step, count, 999_000).iter().sum::<u32>();
+        assert_eq!(submit_counts(mail, Step::Second, 3, 999_500), expected);
+        assert_eq!(submit_counts(mail, Step::Second, 3, 1_001_000), [expected[2], 0, 0]);
+        assert_eq!(submit_counts(mail, Step::Second, 3, 9_999_000), [0, 0, 0]);
+        assert_eq!(submit_counts(mail, Step::Second, 900, 999_000).len(), 300);
+        let sum = |step, count| submit_counts(mail, step, count, 999_000).iter().sum::<u32>();
         assert_eq!(sum(Step::FiveMinutes, 864), (0..1000).map(|second| second % 7).sum::<u32>());
         assert_eq!(sum(Step::QuarterMinute, 1), (990..1000).map(|second| second % 7).sum::<u32>());
     }
@@ -335,7 +340,7 @@ mod tests {
         series.add(Millis(310_000), one);
         let mut expected = vec![0; 12];
         (expected[0], expected[11]) = (1, 1);
-        assert_eq!(submitted(&series, Step::Second, 12, 310_000), expected);
+        assert_eq!(submit_counts(&series, Step::Second, 12, 310_000), expected);
     }
 
     #[test]

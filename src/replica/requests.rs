@@ -17,9 +17,9 @@ use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
 
 impl<W> Replica<W> {
     #[expect(clippy::too_many_lines, reason = "one short arm per request")]
-    pub(super) fn request(&mut self, request: Request, waiter: W, arrived: Ticks) {
+    pub(super) fn handle_request(&mut self, request: Request, waiter: W, arrived: Ticks) {
         match request {
-            Request::Ping => self.answer(waiter, Reply::Pong),
+            Request::Ping => self.respond(waiter, Reply::Pong),
             Request::SubmitJob(job) => self.submit(job, waiter, arrived),
             Request::SubmitBatch(jobs) => self.submit_batch(jobs, waiter, arrived),
             Request::SubmitAtomic(jobs) => self.submit_atomic(jobs, waiter, arrived),
@@ -32,7 +32,10 @@ impl<W> Replica<W> {
             }
             Request::Heartbeat { worker, incarnation, draining, held } => {
                 if let Some(waiter) = self.admit(waiter, arrived) {
-                    if held.is_empty() && !draining && self.is_routine(&worker, incarnation) {
+                    if held.is_empty()
+                        && !draining
+                        && self.is_routine_heartbeat(&worker, incarnation)
+                    {
                         self.reads.routine_count += 1;
                     }
                     self.reads.arriving.push(Read::Heartbeat {
@@ -45,15 +48,17 @@ impl<W> Replica<W> {
                     });
                 }
             }
-            Request::UpdateJobStatus(update) => self.update(vec![update.into()], waiter, arrived),
+            Request::UpdateJobStatus(update) => {
+                self.draft_reports(vec![update.into()], waiter, arrived)
+            }
             Request::BatchUpdateJobStatus(updates) => {
-                self.update(updates.into_iter().map(Into::into).collect(), waiter, arrived);
+                self.draft_reports(updates.into_iter().map(Into::into).collect(), waiter, arrived);
             }
             Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
             Request::NoteAttempt(note) => {
                 self.propose_single(Command::NoteAttempt(note), waiter, arrived)
             }
-            Request::WriteCheckpoint(write) => self.write_checkpoint(*write, waiter, arrived),
+            Request::WriteCheckpoint(write) => self.draft_checkpoint(*write, waiter, arrived),
             Request::RunNow { ids } => self.propose_single(Command::RunNow(ids), waiter, arrived),
             Request::ChangeGroupRules { queue, change } => {
                 self.propose_single(Command::ChangeGroupRules(queue, change), waiter, arrived);
@@ -138,19 +143,21 @@ impl<W> Replica<W> {
             Request::ReadAt { consistency, .. } => {
                 self.read_at(consistency, request, waiter, arrived);
             }
-            Request::GetClusterStatus { local } => self.describe(local, waiter, |replica| {
-                Reply::ClusterStatus(Box::new(replica.cluster_status()))
-            }),
-            Request::GetHealth { local } => self.describe(local, waiter, |replica| {
+            Request::GetClusterStatus { local } => {
+                self.respond_with_view(local, waiter, |replica| {
+                    Reply::ClusterStatus(Box::new(replica.cluster_status()))
+                })
+            }
+            Request::GetHealth { local } => self.respond_with_view(local, waiter, |replica| {
                 let health = replica.cluster_health();
                 Reply::Health { status: Box::new(health.status), findings: health.findings }
             }),
             Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
-            Request::TransferLeadership { to } => self.transfer(to, waiter, arrived),
+            Request::TransferLeadership { to } => self.request_transfer(to, waiter, arrived),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
-            Request::ChangeKeys(change) => self.change_keys(change, waiter, arrived),
-            Request::By { .. } => self.authorized_request(request, waiter, arrived),
+            Request::ChangeKeys(change) => self.change_tokens(change, waiter, arrived),
+            Request::By { .. } => self.handle_if_authorized(request, waiter, arrived),
             Request::Watch(asked) => self.begin_watch(asked, waiter, arrived),
             // The session handles these requests itself.
             Request::ReadOutput(_)
@@ -159,18 +166,18 @@ impl<W> Replica<W> {
             | Request::ReadFullOutput { .. }
             | Request::CheckOutputFiles { .. }
             | Request::ReadAsAttempt { .. } => {
-                self.refuse(waiter, Refusal::internal("a replica cannot serve command output"));
+                self.reject(waiter, Refusal::internal("a replica cannot serve command output"));
             }
         }
     }
 
     /// Responds with this node's view, which must be the leader's unless `local` is set.
-    fn describe(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
+    fn respond_with_view(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
         if local || self.raft.role() == Role::Leader {
-            self.answer(waiter, view(self));
+            self.respond(waiter, view(self));
         } else {
-            let refusal = self.not_leader();
-            self.refuse(waiter, refusal);
+            let refusal = self.not_leader_error();
+            self.reject(waiter, refusal);
         }
     }
 
@@ -186,22 +193,23 @@ impl<W> Replica<W> {
     /// applied. A refill therefore never overlooks a hold on a group.
     fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         if reports.iter().all(|report| report.next == NextStep::Usual) {
-            return self.update(reports, waiter, arrived);
+            return self.draft_reports(reports, waiter, arrived);
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        if let Some(refusal) = self.below_level(AttemptReport::level_of(&reports)) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = self.level_rejection(AttemptReport::required_level(&reports)) {
+            return self.reject(waiter, refusal);
         }
-        if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output(&it.update)) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output_error(&it.update))
+        {
+            return self.reject(waiter, refusal);
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
-        self.propose_next(Command::ReportAttempts(reports), arrived, waits);
+        self.propose_after_drafts(Command::ReportAttempts(reports), arrived, waits);
     }
 
-    fn change_keys(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
-        match self.below_level(change.level()) {
-            Some(refusal) => self.refuse(waiter, refusal),
+    fn change_tokens(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
+        match self.level_rejection(change.level()) {
+            Some(refusal) => self.reject(waiter, refusal),
             None => self.propose_single(Command::ChangeKeys(change), waiter, arrived),
         }
     }
@@ -215,18 +223,19 @@ impl<W> Replica<W> {
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         if process.as_ref().is_some_and(|it| !it.selection.is_empty())
-            && let Some(refusal) = self.below_level(Level::PLACEMENT)
+            && let Some(refusal) = self.level_rejection(Level::PLACEMENT)
         {
-            return self.refuse(waiter, refusal);
+            return self.reject(waiter, refusal);
         }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
-        let process = process.filter(|_| self.below_level(Level::RESILIENCE).is_none());
+        let process = process.filter(|_| self.level_rejection(Level::RESILIENCE).is_none());
         let process = process.map(ProcessClaim::from);
-        if let Some(refusal) = self.protect_name(&new, process.as_ref().map(|it| it.id)) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = self.name_conflict_rejection(&new, process.as_ref().map(|it| it.id))
+        {
+            return self.reject(waiter, refusal);
         }
         self.propose_drafts();
-        self.release_non_suspects_of_former(
+        self.release_previous_non_suspects(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
@@ -239,7 +248,7 @@ impl<W> Replica<W> {
         if let Some(index) = self.propose(command, arrived, waits).filter(|_| is_successor)
             && let Some(leader) = &mut self.leader
         {
-            leader.leases.note_successor(worker, incarnation, index);
+            leader.leases.record_successor(worker, incarnation, index);
         }
     }
 
@@ -252,7 +261,7 @@ impl<W> Replica<W> {
     ) {
         let joined = self.machine.batches_to_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
-            return self.refuse(waiter, join_budget_rejection(joined));
+            return self.reject(waiter, join_budget_rejection(joined));
         }
         self.propose_single(command(ids), waiter, arrived);
     }
@@ -260,9 +269,9 @@ impl<W> Replica<W> {
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.
     fn propose_single(&mut self, command: Command, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        match self.below_level(command.level()) {
-            Some(refusal) => self.refuse(waiter, refusal),
-            None => self.propose_next(command, arrived, Waits::Whole { waiter }),
+        match self.level_rejection(command.level()) {
+            Some(refusal) => self.reject(waiter, refusal),
+            None => self.propose_after_drafts(command, arrived, Waits::Whole { waiter }),
         }
     }
 
@@ -270,26 +279,26 @@ impl<W> Replica<W> {
     /// rejects the request.
     pub(super) fn admit(&mut self, waiter: W, arrived: Ticks) -> Option<W> {
         if self.raft.role() != Role::Leader {
-            let refusal = self.not_leader();
-            self.refuse(waiter, refusal);
+            let refusal = self.not_leader_error();
+            self.reject(waiter, refusal);
             return None;
         }
         if self.now.0.saturating_sub(arrived.0) >= PROPOSAL_TICKS_MAX {
             let mut refusal = Refusal::deadline_exceeded();
             refusal.unknown = false;
             refusal.message = "the request waited 5 s and was not proposed; retry".into();
-            self.refuse(waiter, refusal);
+            self.reject(waiter, refusal);
             return None;
         }
         Some(waiter)
     }
 
-    fn transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
+    fn request_transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         match self.raft.transfer(to.or_else(|| self.successor())) {
-            Ok(to) => self.answer(waiter, Reply::Transferred { to }),
+            Ok(to) => self.respond(waiter, Reply::Transferred { to }),
             Err(error) => {
-                self.refuse(waiter, Refusal::new(Code::FailedPrecondition, error.to_string()));
+                self.reject(waiter, Refusal::new(Code::FailedPrecondition, error.to_string()));
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::replica::core::Replica;
 use crate::replica::leader::crons;
 use crate::replica::outcomes;
 use crate::replica::outcomes::{
-    RETRY_AFTER_MS, nothing_changed, submit_result, submitted_atomic, updated,
+    RETRY_AFTER_MS, atomic_submit_reply, empty_watch_reply, report_result, submit_result,
 };
 use crate::replica::reads::from_image;
 use crate::replica::reads::{Parked, Read};
@@ -23,16 +23,16 @@ use crate::wire::reads::Consistency;
 const INLINE_WAIT_JOBS_MAX: usize = 16;
 
 impl<W> Replica<W> {
-    pub(super) fn answer(&mut self, waiter: W, reply: Reply) {
+    pub(super) fn respond(&mut self, waiter: W, reply: Reply) {
         self.out.answers.push((waiter, Answer::Reply(reply)));
     }
 
-    pub(super) fn refuse(&mut self, waiter: W, refusal: Refusal) {
-        self.answer(waiter, Reply::Refused(refusal));
+    pub(super) fn reject(&mut self, waiter: W, refusal: Refusal) {
+        self.respond(waiter, Reply::Refused(refusal));
     }
 
     /// Redirects to the leader, if one is known.
-    pub(super) fn not_leader(&self) -> Refusal {
+    pub(super) fn not_leader_error(&self) -> Refusal {
         match self.leader_hint() {
             Some(hint) if hint.id != self.config.raft.id => Refusal::not_leader(hint),
             Some(_) | None => Refusal::unavailable("no leader is known here; retry in a moment"),
@@ -41,7 +41,7 @@ impl<W> Replica<W> {
 
     /// Returns the error for a proposal that another entry replaced. The proposal was not applied
     /// and never will be.
-    pub(super) fn displaced(&self) -> Refusal {
+    pub(super) fn displaced_error(&self) -> Refusal {
         match self.leader_hint() {
             Some(hint) if hint.id != self.config.raft.id => Refusal::not_leader(hint),
             Some(_) | None => {
@@ -50,9 +50,9 @@ impl<W> Replica<W> {
         }
     }
 
-    pub(super) fn not_proposed(&self, error: &ProposeError) -> Refusal {
+    pub(super) fn proposal_error(&self, error: &ProposeError) -> Refusal {
         match error {
-            ProposeError::NotLeader => self.not_leader(),
+            ProposeError::NotLeader => self.not_leader_error(),
             ProposeError::Overfull => Refusal::exhausted(
                 "too many requests are not yet committed; retry later",
                 RETRY_AFTER_MS,
@@ -71,7 +71,7 @@ impl<W> Replica<W> {
     ///
     /// # Panics
     /// Panics if the outcome does not match the proposed command.
-    pub(super) fn answer_entry(
+    pub(super) fn respond_to_entry(
         &mut self,
         waits: Waits<W>,
         outcome: Option<&Outcome>,
@@ -80,25 +80,31 @@ impl<W> Replica<W> {
         match (waits, outcome) {
             (Waits::Nobody, _) => {}
             (Waits::Submits(submits), Some(Outcome::Submitted(results))) => {
-                self.answer_submits(submits, results);
+                self.respond_to_submits(submits, results);
             }
             (Waits::Reports(reports), Some(Outcome::Updated(results))) => {
-                self.answer_reports(reports, results);
+                self.respond_to_reports(reports, results);
             }
             (Waits::Reports(writes), Some(Outcome::Checkpoints(results))) => {
                 assert_eq!(writes.len(), results.len(), "each write has an outcome");
                 for (Report { waiter, .. }, result) in writes.into_iter().zip(results) {
-                    self.answer(waiter, outcomes::checkpoint_written(result));
+                    self.respond(waiter, outcomes::checkpoint_reply(result));
                 }
             }
             (Waits::Atomic { waiter, ids }, Some(Outcome::SubmittedAtomic(result))) => {
-                let reply = submitted_atomic(&ids, result, self.machine.applied_index());
-                self.answer(waiter, reply);
+                let reply = atomic_submit_reply(&ids, result, self.machine.applied_index());
+                self.respond(waiter, reply);
             }
             (
                 Waits::Registration { waiter, worker, incarnation },
                 Some(Outcome::Registered(result)),
-            ) => self.answer_registered(waiter, &worker, incarnation, *result, Reply::Registered),
+            ) => self.respond_to_registration(
+                waiter,
+                &worker,
+                incarnation,
+                *result,
+                Reply::Registered,
+            ),
             (
                 Waits::Registration { waiter, worker, incarnation },
                 Some(Outcome::ProcessRegistered(lost)),
@@ -106,28 +112,30 @@ impl<W> Replica<W> {
                 let withdrawn = lost.iter().map(|lost| withdrawal(&self.machine, lost)).collect();
                 let (result, reply) =
                     (RegisterOutcome::Registered, Reply::ProcessRegistered { withdrawn });
-                self.answer_registered(waiter, &worker, incarnation, result, reply);
+                self.respond_to_registration(waiter, &worker, incarnation, result, reply);
             }
             (Waits::Cron { waiter, change }, Some(Outcome::CronChanged(result))) => {
-                self.answer(waiter, crons::changed(change, result));
+                self.respond(waiter, crons::cron_change_reply(change, result));
             }
             (Waits::Members { waiter, done }, None) => {
-                self.answer(waiter, Reply::MembersChanged(done))
+                self.respond(waiter, Reply::MembersChanged(done))
             }
-            (Waits::Level { waiter, hold }, None) => self.answer(waiter, Reply::LevelHeld { hold }),
+            (Waits::Level { waiter, hold }, None) => {
+                self.respond(waiter, Reply::LevelHeld { hold })
+            }
             (Waits::Whole { waiter }, Some(Outcome::BatchClosed(result))) => {
                 let status = closed_batch.and_then(|callback| self.machine.status_of(callback));
-                self.answer(waiter, outcomes::batch_closed(*result, status));
+                self.respond(waiter, outcomes::close_batch_reply(*result, status));
             }
             (Waits::Whole { waiter }, Some(whole)) => {
-                let reply = outcomes::reply(whole);
-                self.answer(waiter, reply.expect("only client commands have waiters"));
+                let reply = outcomes::outcome_reply(whole);
+                self.respond(waiter, reply.expect("only client commands have waiters"));
             }
             (_, outcome) => panic!("the outcome does not match the proposal: {outcome:?}"),
         }
     }
 
-    fn answer_submits(&mut self, submits: Vec<Submit<W>>, results: &[SubmitOutcome]) {
+    fn respond_to_submits(&mut self, submits: Vec<Submit<W>>, results: &[SubmitOutcome]) {
         let index = Some(self.machine.applied_index());
         let at = |submitted| Submitted { index, ..submitted };
         let mut results = results.iter();
@@ -146,22 +154,22 @@ impl<W> Replica<W> {
                     (waiter, Reply::SubmittedBatch(results.collect()))
                 }
             };
-            self.answer(waiter, reply);
+            self.respond(waiter, reply);
         }
     }
 
-    fn answer_reports(&mut self, reports: Vec<Report<W>>, results: &[UpdateOutcome]) {
+    fn respond_to_reports(&mut self, reports: Vec<Report<W>>, results: &[UpdateOutcome]) {
         let mut rest = results;
         for Report { waiter, count } in reports {
             let Some((own, others)) = rest.split_at_checked(count) else {
                 panic!("{} results for {count} reports", rest.len())
             };
             rest = others;
-            self.answer(waiter, Reply::Updated(own.iter().map(updated).collect()));
+            self.respond(waiter, Reply::Updated(own.iter().map(report_result).collect()));
         }
     }
 
-    fn answer_registered(
+    fn respond_to_registration(
         &mut self,
         waiter: W,
         worker: &WorkerId,
@@ -184,19 +192,19 @@ impl<W> Replica<W> {
                 );
                 let refusal = Refusal::unavailable(text).with_unknown_outcome();
                 let retry_after_ms = Some(RETRY_AFTER_MS);
-                self.refuse(waiter, Refusal { retry_after_ms, ..refusal });
+                self.reject(waiter, Refusal { retry_after_ms, ..refusal });
             }
             RegisterOutcome::Registered => {
                 let now = self.lease_clock();
                 if let Some(leader) = &mut self.leader {
                     leader.liveness.hear(worker, incarnation, false, now);
                 }
-                self.answer(waiter, success);
+                self.respond(waiter, success);
             }
             RegisterOutcome::Exhausted => {
-                self.refuse(waiter, Refusal::exhausted("the worker registry is full", 1000));
+                self.reject(waiter, Refusal::exhausted("the worker registry is full", 1000));
             }
-            RegisterOutcome::Invalid => self.refuse(
+            RegisterOutcome::Invalid => self.reject(
                 waiter,
                 Refusal::invalid(
                     "a worker needs 1 to 4096 slots. Its incarnation must be at most 2^62 + 2^20, \
@@ -210,7 +218,7 @@ impl<W> Replica<W> {
                     "this incarnation of {worker} has ended or was superseded: use a higher \
                      incarnation number"
                 );
-                self.refuse_start(waiter, worker, text);
+                self.reject_incarnation(waiter, worker, text);
             }
         }
     }
@@ -224,15 +232,15 @@ impl<W> Replica<W> {
     }
 
     /// Rejects an old incarnation, and reports the current incarnation.
-    fn refuse_start(&mut self, waiter: W, worker: &WorkerId, text: String) {
+    fn reject_incarnation(&mut self, waiter: W, worker: &WorkerId, text: String) {
         let incarnation = self.machine.worker(worker).map(|known| known.incarnation);
         let refusal = Refusal::new(Code::FailedPrecondition, text);
-        self.refuse(waiter, Refusal { incarnation, ..refusal });
+        self.reject(waiter, Refusal { incarnation, ..refusal });
     }
 
     /// Acknowledges a heartbeat. A quorum has already confirmed that this node was the leader when
     /// the heartbeat arrived.
-    pub(super) fn heartbeat(
+    pub(super) fn acknowledge_heartbeat(
         &mut self,
         waiter: W,
         worker: &WorkerId,
@@ -241,8 +249,8 @@ impl<W> Replica<W> {
         held: &[(JobId, Fence)],
     ) {
         if self.raft.role() != Role::Leader {
-            let refusal = self.not_leader();
-            return self.refuse(waiter, refusal);
+            let refusal = self.not_leader_error();
+            return self.reject(waiter, refusal);
         }
         let known = self
             .machine
@@ -250,17 +258,17 @@ impl<W> Replica<W> {
             .filter(|known| known.incarnation == incarnation && known.state == WorkerState::Live);
         let Some(known) = known else {
             let text = format!("{worker} was declared lost or has re-registered: register again");
-            return self.refuse_start(waiter, worker, text);
+            return self.reject_incarnation(waiter, worker, text);
         };
         let intake = known.intake;
-        let withdrawn = withdrawn(&self.machine, known, held);
+        let withdrawn = withdrawn_attempts(&self.machine, known, held);
         let (leases, growing) = self.leases_of(known, held);
         if self.is_being_expired(worker, incarnation) {
             // The proposal cannot be withdrawn, and an acknowledgement would contradict it.
             let text = format!("{worker} is being declared lost; retry in a moment");
             let refusal = Refusal::unavailable(text);
             let retry_after_ms = Some(RETRY_AFTER_MS);
-            return self.refuse(waiter, Refusal { retry_after_ms, ..refusal });
+            return self.reject(waiter, Refusal { retry_after_ms, ..refusal });
         }
         let now = self.lease_clock();
         if let Some(leader) = &mut self.leader {
@@ -271,31 +279,31 @@ impl<W> Replica<W> {
             leader.has_new_heartbeat = true;
         }
         self.plan_lease_growth(growing);
-        self.answer(waiter, Reply::heartbeat_ack(self.raft.term(), intake, withdrawn, leases));
+        self.respond(waiter, Reply::heartbeat_ack(self.raft.term(), intake, withdrawn, leases));
     }
 
     /// Responds to a wait with the current state of its jobs. A wait for many jobs is served from
     /// an image.
-    pub(super) fn answer_waited(&mut self, waiter: W, ids: Vec<JobId>) {
+    pub(super) fn respond_to_wait(&mut self, waiter: W, ids: Vec<JobId>) {
         let is_on_disk =
             |id: &JobId| self.machine.job(*id).is_some_and(|it| it.stored_output_len() > 0);
         let has_stored = || self.machine.has_kept_outputs() && ids.iter().any(is_on_disk);
         if ids.len() <= INLINE_WAIT_JOBS_MAX && !has_stored() {
             let reply = from_image::waited(&self.machine, &ids);
-            return self.answer(waiter, reply);
+            return self.respond(waiter, reply);
         }
-        self.answer_from_image(waiter, Request::WaitJobs { ids, wait_ms: 0 });
+        self.respond_from_image(waiter, Request::WaitJobs { ids, wait_ms: 0 });
     }
 
     /// Passes a request and an image of the current state to another thread, which builds the
     /// response.
-    pub(super) fn answer_from_image(&mut self, waiter: W, request: Request) {
+    pub(super) fn respond_from_image(&mut self, waiter: W, request: Request) {
         let image = Box::new(self.machine.clone().into());
         self.out.answers.push((waiter, Answer::Image { image, request }));
     }
 
     /// Rechecks all parked waiters after a snapshot has replaced the state.
-    pub(super) fn park_again(&mut self) {
+    pub(super) fn recheck_parked(&mut self) {
         for (waiter, parked, deadline) in self.reads.parked.take_all() {
             match parked {
                 Parked::Jobs { ids, .. } => self.wait_jobs(waiter, ids, deadline),
@@ -307,29 +315,29 @@ impl<W> Replica<W> {
 
     /// Responds to all requests that have timed out. The outcome of a proposal that times out is
     /// unknown.
-    pub(super) fn expire(&mut self) {
+    pub(super) fn expire_requests(&mut self) {
         for waiting in self.waiters.expired(self.now) {
             for waiter in waiting.waits.into_waiters() {
-                self.refuse(waiter, Refusal::deadline_exceeded());
+                self.reject(waiter, Refusal::deadline_exceeded());
             }
         }
         for read in self.reads.rounds.expired(self.now) {
-            self.refuse_read(read);
+            self.reject_read(read);
         }
         for (waiter, parked) in self.reads.parked.expired(self.now) {
             match parked {
-                Parked::Jobs { ids, .. } => self.answer_waited(waiter, ids),
-                Parked::Worker { .. } => self.answer(waiter, Reply::Reserved(Vec::new())),
+                Parked::Jobs { ids, .. } => self.respond_to_wait(waiter, ids),
+                Parked::Worker { .. } => self.respond(waiter, Reply::Reserved(Vec::new())),
                 Parked::Changes(watch) => {
-                    let reply = nothing_changed(&watch, self.machine.applied_index());
-                    self.answer(waiter, reply);
+                    let reply = empty_watch_reply(&watch, self.machine.applied_index());
+                    self.respond(waiter, reply);
                 }
             }
         }
     }
 
     /// Rejects a read that no leader confirmed.
-    pub(super) fn refuse_read(&mut self, read: Read<W>) {
+    pub(super) fn reject_read(&mut self, read: Read<W>) {
         match read {
             Read::Client {
                 waiter,
@@ -345,24 +353,28 @@ impl<W> Replica<W> {
                     "this node has applied the log up to entry {applied}, but the read needs \
                      {index}; retry, or use another node"
                 );
-                self.refuse(waiter, Refusal::unavailable(text));
+                self.reject(waiter, Refusal::unavailable(text));
             }
             Read::Client { waiter, .. } => {
                 let text = "no leader confirmed the read; retry in a moment";
-                self.refuse(waiter, Refusal::unavailable(text));
+                self.reject(waiter, Refusal::unavailable(text));
             }
             Read::Heartbeat { waiter, .. } => {
-                let refusal = self.not_leader();
-                self.refuse(waiter, refusal);
+                let refusal = self.not_leader_error();
+                self.reject(waiter, refusal);
             }
-            Read::Ready => self.not_ready_yet(),
+            Read::Ready => self.on_ready_check_failed(),
         }
     }
 }
 
 /// Returns the attempts in `held` that the worker no longer owns. Skips assignments that this node
 /// has not applied yet. The worker may have received those assignments from a more up-to-date node.
-fn withdrawn(machine: &Machine, worker: &Worker, held: &[(JobId, Fence)]) -> Vec<Withdrawn> {
+fn withdrawn_attempts(
+    machine: &Machine,
+    worker: &Worker,
+    held: &[(JobId, Fence)],
+) -> Vec<Withdrawn> {
     let applied = machine.applied_index().0;
     let over = held.iter().filter(|(_, fence)| {
         fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= applied && !worker.running.contains_key(fence)

@@ -24,7 +24,8 @@ impl<W> Replica<W> {
         let configuration = self.raft.configuration();
         let alive: Vec<NodeId> =
             configuration.voters.iter().map(|voter| voter.id).filter(|id| is_alive(*id)).collect();
-        let digest_index = if leads { self.common_digest(&alive) } else { self.newest_digest() };
+        let digest_index =
+            if leads { self.common_digest_index(&alive) } else { self.newest_digest_index() };
         let committed = self.raft.committed_configuration();
         let is_changing =
             !committed.cluster.is_unknown() && !committed.voters_changed(configuration).is_empty();
@@ -69,7 +70,7 @@ impl<W> Replica<W> {
             level: configuration.level,
             level_max: self.config.level_max,
             level_is_held: self.is_level_held(),
-            level_waits_for: self.level_waits_for(),
+            level_waits_for: self.level_blockers(),
             learners: configuration.learners.iter().map(|learner| learner.id).collect(),
             in_sync: self.voters_in_sync().collect(),
             committed_voters: committed
@@ -106,7 +107,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns this node's local state, for text mode and metrics.
-    pub(super) fn look(&self) -> Look {
+    pub(super) fn local_state(&self) -> Look {
         Look {
             machine: self.machine.clone(),
             raft: self.raft.status(),
@@ -116,7 +117,7 @@ impl<W> Replica<W> {
                 + self.reads.rounds.open_count()) as u64,
             log_now: self.machine.wall(),
             rates: self.rates.clone(),
-            past_from: self.reads.past.first().unwrap_or(self.machine.applied_index()),
+            past_from: self.reads.past.first_index().unwrap_or(self.machine.applied_index()),
         }
     }
 
@@ -128,7 +129,7 @@ impl<W> Replica<W> {
 
     /// Returns the newest index for which all these nodes have a digest. Returns 0 if there is no
     /// such index.
-    fn common_digest(&self, nodes: &[NodeId]) -> Index {
+    fn common_digest_index(&self, nodes: &[NodeId]) -> Index {
         let own: Vec<Index> = self.machine.digests().into_iter().map(|(index, _)| index).collect();
         own.into_iter()
             .rev()
@@ -136,7 +137,7 @@ impl<W> Replica<W> {
             .unwrap_or_default()
     }
 
-    fn newest_digest(&self) -> Index {
+    fn newest_digest_index(&self) -> Index {
         self.machine.digests().into_iter().next_back().map_or(Index(0), |(index, _)| index)
     }
 

@@ -5,18 +5,18 @@ use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::replica::capacity::cycle_searches::{join_budget_rejection, searched_batch};
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{atomic_rejection, no_room};
+use crate::replica::outcomes::{atomic_rejection, queue_full_error};
 use crate::replica::waiters::{Submit, Waits};
 use crate::types::{JobId, Ticks};
 use crate::wire::message::{Refusal, Reply, Request};
 
 impl<W> Replica<W> {
-    pub(super) fn submits(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
-        let is_short = self.no_room().is_some();
+    pub(super) fn submit_all(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
+        let is_short = self.capacity_rejection().is_some();
         for (job, waiter) in jobs {
             match self.callers.credential_of(&waiter) {
                 None => self.submit_one(job, waiter, arrived, is_short),
-                Some(_) => self.authorized_request(Request::SubmitJob(job), waiter, arrived),
+                Some(_) => self.handle_if_authorized(Request::SubmitJob(job), waiter, arrived),
             }
         }
     }
@@ -27,33 +27,33 @@ impl<W> Replica<W> {
         if let Some(fault) = job.fault() {
             return Err(Refusal::invalid(fault));
         }
-        if let Some(refusal) = self.rejection_of(job, is_short) {
+        if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
         if self.machine.has_no_room(job) && !self.capacity.take_probe(self.now) {
-            return Err(no_room());
+            return Err(queue_full_error());
         }
         self.check_join_budget(job).map_or(Ok(()), Err)
     }
 
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
     /// turn's budget.
-    fn rejection_of(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
-        self.below_level(job.level())
-            .or_else(|| self.hidden_reference(job))
-            .or_else(|| is_short.then(|| self.no_room_for(job))?)
-            .or_else(|| self.too_early(job))
+    fn job_rejection(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
+        self.level_rejection(job.level())
+            .or_else(|| self.hidden_reference_error(job))
+            .or_else(|| is_short.then(|| self.capacity_rejection_for(job))?)
+            .or_else(|| self.early_start_rejection(job))
     }
 
     pub(super) fn submit(&mut self, job: NewJob, waiter: W, arrived: Ticks) {
-        self.submit_one(job, waiter, arrived, self.no_room().is_some());
+        self.submit_one(job, waiter, arrived, self.capacity_rejection().is_some());
     }
 
     fn submit_one(&mut self, job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         match self.check_job(&job, is_short) {
             Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
-            Err(refusal) => self.refuse(waiter, refusal),
+            Err(refusal) => self.reject(waiter, refusal),
         }
     }
 
@@ -63,7 +63,7 @@ impl<W> Replica<W> {
         let (mut accepted, mut refused) = (jobs, Vec::new());
         refused.reserve_exact(accepted.len());
         let mut rejected = RejectedGroups::<Refusal>::new();
-        let is_short = self.no_room().is_some();
+        let is_short = self.capacity_rejection().is_some();
         accepted.retain(|job| {
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
             let refusal = earlier.or_else(|| self.check_job(job, is_short).err());
@@ -75,7 +75,7 @@ impl<W> Replica<W> {
         });
         if accepted.is_empty() {
             let results = refused.into_iter().flatten().map(Err).collect();
-            return self.answer(waiter, Reply::SubmittedBatch(results));
+            return self.respond(waiter, Reply::SubmittedBatch(results));
         }
         self.draft_jobs(Submit::Batch { waiter, ids, refused }, accepted, arrived);
     }
@@ -85,17 +85,17 @@ impl<W> Replica<W> {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         if ids.is_empty() {
-            return self.answer(waiter, Reply::SubmittedBatch(Vec::new()));
+            return self.respond(waiter, Reply::SubmittedBatch(Vec::new()));
         }
         match self.check_atomic(&jobs, &ids) {
             Ok(()) => {
-                self.propose_next(
+                self.propose_after_drafts(
                     Command::SubmitAtomic(jobs),
                     arrived,
                     Waits::Atomic { waiter, ids },
                 );
             }
-            Err(refusal) => self.refuse(waiter, refusal),
+            Err(refusal) => self.reject(waiter, refusal),
         }
     }
 
@@ -113,8 +113,8 @@ impl<W> Replica<W> {
         {
             return reject(position, SubmitOutcome::Exhausted);
         }
-        let is_short = self.no_room().is_some();
-        if let Some(refusal) = jobs.iter().find_map(|job| self.rejection_of(job, is_short)) {
+        let is_short = self.capacity_rejection().is_some();
+        if let Some(refusal) = jobs.iter().find_map(|job| self.job_rejection(job, is_short)) {
             return Err(refusal);
         }
         let joined: Vec<JobId> = jobs.iter().filter_map(searched_batch).collect();

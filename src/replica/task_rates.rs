@@ -163,7 +163,7 @@ pub(crate) struct TaskRates {
 
 impl TaskRates {
     /// Counts the submits of the entry that `machine` has just applied.
-    pub(super) fn note_submits(&mut self, machine: &Machine, now: Millis, changes: &[Change]) {
+    pub(super) fn record_submits(&mut self, machine: &Machine, now: Millis, changes: &[Change]) {
         if !machine.has_tasks() {
             return;
         }
@@ -178,7 +178,7 @@ impl TaskRates {
         }
     }
 
-    pub(super) fn note_ended(&mut self, work: &EndedWork, now: Millis) {
+    pub(super) fn record_finished(&mut self, work: &EndedWork, now: Millis) {
         let task = work.task();
         if matches!(work.what, What::Completed | What::Failed)
             && !task.is_empty()
@@ -253,7 +253,7 @@ mod tests {
         let job = NewJob { options: Options::shared(options), ..job };
         let applied =
             machine.apply(index, &Stamped { now, command: Command::SubmitJob(vec![job]) });
-        rates.note_submits(machine, now, &applied.changes);
+        rates.record_submits(machine, now, &applied.changes);
     }
 
     #[test]

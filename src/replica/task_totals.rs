@@ -121,7 +121,7 @@ impl TaskTotals {
     }
 
     /// Counts work that an entry of `term` ended, if this process proposed that entry.
-    pub(super) fn note(&mut self, work: &EndedWork, term: Term, now: Ticks) {
+    pub(super) fn record(&mut self, work: &EndedWork, term: Term, now: Ticks) {
         if !self.own_terms.contains(&term) {
             return;
         }
@@ -180,7 +180,7 @@ mod tests {
 
     const OWN: Term = Term(3);
 
-    fn completed(task: &str, ms: u64) -> EndedWork {
+    fn completed_work(task: &str, ms: u64) -> EndedWork {
         EndedWork {
             job: JobId([1; 16]),
             queue: QueueName::default(),
@@ -201,7 +201,9 @@ mod tests {
     fn only_entries_of_own_terms_count() {
         let mut totals = leader();
         totals.begin_own_term(Term(5));
-        (1..8).for_each(|term| totals.note(&completed(&term.to_string(), 1), Term(term), Ticks(0)));
+        (1..8).for_each(|term| {
+            totals.record(&completed_work(&term.to_string(), 1), Term(term), Ticks(0))
+        });
         assert!(totals.series().iter().map(|it| it.labels().1).eq(["3", "5"]));
     }
 
@@ -209,7 +211,7 @@ mod tests {
     fn bucket_includes_its_bound() {
         let mut totals = Totals::default();
         for ms in BUCKETS_MS.into_iter().flat_map(|ms| [ms, ms + 1]).chain([0, u64::MAX]) {
-            totals.add(&completed("", ms));
+            totals.add(&completed_work("", ms));
         }
         assert_eq!(totals.attempts, [2; BUCKETS_MS.len() + 1]);
     }
@@ -217,7 +219,7 @@ mod tests {
     #[test]
     fn new_series_displace_only_idle_ones() {
         let mut totals = leader();
-        let mut note = |task: &str, now| totals.note(&completed(task, 1), OWN, Ticks(now));
+        let mut note = |task: &str, now| totals.record(&completed_work(task, 1), OWN, Ticks(now));
         (0..TASKS_MAX).for_each(|n| note(&n.to_string(), 0));
         note("7", 1);
         note("early", IDLE_TICKS - EVICTION_INTERVAL_TICKS);
@@ -231,7 +233,7 @@ mod tests {
     fn history_of_an_old_series_is_no_burst() {
         for (age, first) in [(NEW_TICKS - 1, 0), (NEW_TICKS, 1)] {
             let mut totals = leader();
-            totals.note(&completed("charge", 1), OWN, Ticks(0));
+            totals.record(&completed_work("charge", 1), OWN, Ticks(0));
             let scrape = || totals.series().first().unwrap().scrape(Ticks(age), true).completed;
             assert_eq!([scrape(), scrape()], [first, 1]);
         }

@@ -129,7 +129,7 @@ pub enum Notice {
 
 impl<W> Replica<W> {
     /// Publishes the view if it changed.
-    pub(super) fn publish(&mut self) {
+    pub(super) fn publish_view(&mut self) {
         let leads = self.raft.role() == Role::Leader && !self.stopping;
         let term = self.raft.term();
         let leader = self.raft.leader();

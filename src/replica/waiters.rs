@@ -132,7 +132,7 @@ impl<W> Waiters<W> {
         let deadline = Ticks(arrived.0 + PROPOSAL_TICKS_MAX);
         // The new proposal almost always belongs at the end.
         let is_last = self.waiting.back().is_none_or(|(last, _)| *last <= index);
-        let place = if is_last { self.waiting.len() } else { self.end_of(index) };
+        let place = if is_last { self.waiting.len() } else { self.position_after(index) };
         self.waiting.insert(place, (index, Waiting { term, waits }));
         let is_last = self.deadlines.back().is_none_or(|(last, ..)| *last <= deadline);
         let place = match is_last {
@@ -146,7 +146,7 @@ impl<W> Waiters<W> {
     pub fn take(&mut self, index: Index) -> Option<Waiting<W>> {
         // Entries commit in order, so the proposal is usually the first in the list.
         let place = match self.waiting.front()? {
-            (first, _) if *first < index => self.end_of(index.prev()),
+            (first, _) if *first < index => self.position_after(index.prev()),
             _ => 0,
         };
         let is_it = self.waiting.get(place).is_some_and(|(at, _)| *at == index);
@@ -155,13 +155,13 @@ impl<W> Waiters<W> {
     }
 
     /// Returns the position after all waiters at or below `index`.
-    fn end_of(&self, index: Index) -> usize {
+    fn position_after(&self, index: Index) -> usize {
         self.waiting.partition_point(|(at, _)| *at <= index)
     }
 
     /// Takes all waiters at or below `index`, because a snapshot now covers their entries.
     pub fn take_to(&mut self, index: Index) -> Vec<Waiting<W>> {
-        let count = self.end_of(index);
+        let count = self.position_after(index);
         self.waiting.drain(..count).map(|(_, waiting)| waiting).collect()
     }
 
@@ -204,7 +204,7 @@ mod tests {
         waiting.into_iter().flat_map(|waiting| waiting.waits.into_waiters()).collect()
     }
 
-    fn taken(waiters: &mut Waiters<u32>, index: u64) -> Vec<u32> {
+    fn take_names(waiters: &mut Waiters<u32>, index: u64) -> Vec<u32> {
         names(std::iter::from_fn(|| waiters.take(Index(index))).collect())
     }
 
@@ -215,7 +215,7 @@ mod tests {
         waiters.add(Index(5), Term(4), Ticks(200), cancel(2));
         assert!(names(waiters.expired(Ticks(599))).is_empty());
         assert_eq!(names(waiters.expired(Ticks(600))), [1]);
-        assert_eq!(taken(&mut waiters, 5), [2]);
+        assert_eq!(take_names(&mut waiters, 5), [2]);
         assert!(names(waiters.expired(Ticks(9999))).is_empty());
         assert!(waiters.is_empty());
     }
@@ -227,7 +227,7 @@ mod tests {
             waiters.add(Index(index), Term(1), Ticks(0), cancel(u32::try_from(index).unwrap()));
         }
         assert_eq!(names(waiters.take_to(Index(3))), [1, 2, 3]);
-        assert_eq!(taken(&mut waiters, 4), [4]);
+        assert_eq!(take_names(&mut waiters, 4), [4]);
     }
 
     #[test]
@@ -237,10 +237,10 @@ mod tests {
             let name = u32::try_from(index * 10 + term).unwrap();
             waiters.add(Index(index), Term(term), Ticks(10 - index), cancel(name));
         }
-        assert_eq!(taken(&mut waiters, 8), [82, 81]);
-        assert!(taken(&mut waiters, 8).is_empty());
+        assert_eq!(take_names(&mut waiters, 8), [82, 81]);
+        assert!(take_names(&mut waiters, 8).is_empty());
         assert_eq!(names(waiters.expired(Ticks(501))), [91], "9 came first");
-        assert_eq!(taken(&mut waiters, 7), [71, 73]);
+        assert_eq!(take_names(&mut waiters, 7), [71, 73]);
         assert!(waiters.is_empty() && waiters.expired(Ticks(9999)).is_empty());
     }
 }

@@ -13,7 +13,7 @@ use crate::wire::peer::condition::Condition;
 
 /// Identifies a request that awaits a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) caller: Caller,
     pub(super) corr: u64,
 }
@@ -29,7 +29,7 @@ pub(super) enum Caller {
     Submitter,
 }
 
-impl Asker {
+impl Requester {
     pub(super) fn credential(&self) -> Option<TokenId> {
         match self.caller {
             Caller::Actor(_) | Caller::Submitter => None,
@@ -46,7 +46,7 @@ pub(super) enum EventKind {
         life: u64,
     },
     /// A node dials another, and redials after a pause if there is no response.
-    Call {
+    Dial {
         from: NodeId,
         life: u64,
         to: NodeId,
@@ -114,13 +114,13 @@ pub(super) enum EventKind {
         to: NodeId,
         outcome: Option<Index>,
     },
-    Ask {
+    Request {
         to: NodeId,
         request: Box<Request>,
-        asker: Asker,
+        requester: Requester,
     },
-    Answered {
-        asker: Asker,
+    Response {
+        requester: Requester,
         reply: Box<Reply>,
     },
     Actors,
@@ -166,12 +166,12 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn at(&mut self, at: u64, what: EventKind) {
+    pub(super) fn schedule(&mut self, at: u64, what: EventKind) {
         self.order += 1;
         self.events.insert((at, self.order), what);
     }
 
-    pub(super) fn next(&mut self) -> Option<(u64, EventKind)> {
+    pub(super) fn pop(&mut self) -> Option<(u64, EventKind)> {
         self.events.pop_first().map(|((at, _), what)| (at, what))
     }
 

@@ -14,7 +14,7 @@ pub(super) struct Nodes(pub(super) u8);
 
 impl Nodes {
     #[must_use]
-    pub(super) fn has(self, id: NodeId) -> bool {
+    pub(super) fn contains(self, id: NodeId) -> bool {
         id.0 >= 1 && id.0 <= 8 && self.0 >> (id.0 - 1) & 1 == 1
     }
 
@@ -22,7 +22,7 @@ impl Nodes {
         Self(1 << (id.0 - 1))
     }
 
-    fn one(rng: &mut Rng, count: u64) -> Self {
+    fn random_one(rng: &mut Rng, count: u64) -> Self {
         Self(1 << rng.u64(0..count))
     }
 
@@ -31,12 +31,12 @@ impl Nodes {
     }
 
     /// Picks a proper subset of the nodes, unless there is only one node.
-    pub(super) fn some(rng: &mut Rng, count: u64) -> Self {
+    pub(super) fn random_subset(rng: &mut Rng, count: u64) -> Self {
         let all = Self::all(count);
         if count < 2 { all } else { Self(rng.u8(1..all.0)) }
     }
 
-    pub(super) fn others(self, count: u64) -> Self {
+    pub(super) fn complement(self, count: u64) -> Self {
         Self(Self::all(count).0 & !self.0)
     }
 }
@@ -44,7 +44,7 @@ impl Nodes {
 impl fmt::Display for Nodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> =
-            (1..=8).filter(|id| self.has(NodeId(*id))).map(|id| id.to_string()).collect();
+            (1..=8).filter(|id| self.contains(NodeId(*id))).map(|id| id.to_string()).collect();
         write!(f, "{}", names.join("+"))
     }
 }
@@ -68,7 +68,7 @@ impl fmt::Display for Victim {
 
 /// A fault and its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum FaultAction {
     /// Nodes restart after a kill or a power failure. If `again` is set, it gives the disk call at
     /// which the power fails after the restart.
     Crash { who: Victim, power: bool, torn: bool, down_ms: u64, again: Option<u64> },
@@ -142,7 +142,7 @@ pub struct Fault {
     pub round: usize,
     /// The fault's time, relative to the start of the round.
     pub at_ms: u64,
-    pub(super) what: What,
+    pub(super) what: FaultAction,
 }
 
 impl fmt::Display for Fault {
@@ -153,7 +153,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for FaultAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Crash { who, power, torn, down_ms, again } => {
@@ -317,7 +317,7 @@ const DISK: [Kind; 7] = [
 const TIME: [Kind; 3] = [Kind::Pause, Kind::Starve, Kind::Jump];
 
 /// Maximum interval between `NewDisks` faults.
-const NEW_DISKS_EVERY_MS_MAX: u64 = 20_000;
+const NEW_DISKS_INTERVAL_MS_MAX: u64 = 20_000;
 
 /// Maximum time that nodes keep new disks.
 const NEW_DISKS_MS_MAX: u64 = 9_000;
@@ -325,17 +325,17 @@ const NEW_DISKS_MS_MAX: u64 = 9_000;
 const _: () = assert!(NEW_DISKS_MS_MAX < FOUNDING_PATIENCE_TICKS * TICK_MS);
 
 /// Maximum interval between version changes.
-const PROGRAM_EVERY_MS_MAX: u64 = 10_000;
+const VERSION_INTERVAL_MS_MAX: u64 = 10_000;
 
 /// Maximum interval between `Asleep` faults.
-const ASLEEP_EVERY_MS_MAX: u64 = 20_000;
+const ASLEEP_INTERVAL_MS_MAX: u64 = 20_000;
 
 /// Maximum interval between the faults of [`with_outages`].
-const OUTAGE_EVERY_MS_MAX: u64 = 8000;
+const OUTAGE_INTERVAL_MS_MAX: u64 = 8000;
 
 /// Generates a world's faults. `rounds` holds the length of each fault phase in ms. `Asleep` faults
 /// use the separate generator `sleep`.
-pub(super) fn draw(
+pub(super) fn generate_faults(
     groups: Groups,
     nodes: u64,
     rounds: &[u64],
@@ -360,27 +360,30 @@ pub(super) fn draw(
             continue;
         }
         let mean_ms = 1000 << rng.u32(1..6);
-        faults.extend(recurring(rounds, mean_ms, rng, |rng| {
-            (what(kind, nodes, rng), rng.u64(mean_ms / 4..mean_ms * 2))
+        faults.extend(recurring_faults(rounds, mean_ms, rng, |rng| {
+            (random_action(kind, nodes, rng), rng.u64(mean_ms / 4..mean_ms * 2))
         }));
     }
     if groups.net && groups.time && !calm && sleep.u32(0..3) == 0 {
-        faults.extend(recurring(rounds, ASLEEP_EVERY_MS_MAX, sleep, |rng| {
+        faults.extend(recurring_faults(rounds, ASLEEP_INTERVAL_MS_MAX, sleep, |rng| {
             let (for_ms, isolated_ms) = (rng.u64(300..3000), rng.u64(10..400));
-            (What::Asleep { for_ms, isolated_ms }, for_ms + rng.u64(0..ASLEEP_EVERY_MS_MAX))
+            (
+                FaultAction::Asleep { for_ms, isolated_ms },
+                for_ms + rng.u64(0..ASLEEP_INTERVAL_MS_MAX),
+            )
         }));
     }
     if groups.disk && !calm && nodes > 1 && sleep.bool() {
-        faults.extend(recurring(rounds, NEW_DISKS_EVERY_MS_MAX, sleep, |rng| {
+        faults.extend(recurring_faults(rounds, NEW_DISKS_INTERVAL_MS_MAX, sleep, |rng| {
             let for_ms = rng.u64(300..NEW_DISKS_MS_MAX);
-            let what = What::NewDisks { who: Nodes::some(rng, nodes), for_ms };
-            (what, for_ms + rng.u64(0..NEW_DISKS_EVERY_MS_MAX))
+            let what = FaultAction::NewDisks { who: Nodes::random_subset(rng, nodes), for_ms };
+            (what, for_ms + rng.u64(0..NEW_DISKS_INTERVAL_MS_MAX))
         }));
     }
     if groups != Groups::NONE && sleep.u32(0..3) == 0 {
-        faults.extend(programs(nodes, rounds, sleep));
+        faults.extend(version_changes(nodes, rounds, sleep));
     }
-    numbered(faults)
+    number_faults(faults)
 }
 
 /// Adds membership changes, and removes the faults that need a fixed set of machines.
@@ -390,7 +393,9 @@ pub(super) fn with_member_changes(
     rng: &mut Rng,
 ) -> Vec<Fault> {
     use OperatorTask::{Add, BringBack, Remove, ReplaceLost, ReplaceRunning};
-    faults.retain(|fault| !matches!(fault.what, What::NewDisks { .. } | What::Program { .. }));
+    faults.retain(|fault| {
+        !matches!(fault.what, FaultAction::NewDisks { .. } | FaultAction::Program { .. })
+    });
     let every_ms = 1000 << rng.u32(0..3);
     // Frequent additions would leave no spare machine for a replacement.
     let chores = match rng.bool() {
@@ -408,11 +413,12 @@ pub(super) fn with_member_changes(
     };
     for (round, faulty_ms) in rounds.iter().enumerate() {
         for _ in 0..faulty_ms / every_ms {
-            let what = What::Members { task: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
+            let what =
+                FaultAction::Members { task: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
             faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });
         }
     }
-    numbered(faults)
+    number_faults(faults)
 }
 
 /// Adds the faults that test leases. Some outages outlast each lease except the longest automatic
@@ -424,21 +430,22 @@ pub(super) fn with_outages(
     rounds: &[u64],
     rng: &mut Rng,
 ) -> Vec<Fault> {
-    faults.extend(recurring(rounds, OUTAGE_EVERY_MS_MAX, rng, |rng| {
+    faults.extend(recurring_faults(rounds, OUTAGE_INTERVAL_MS_MAX, rng, |rng| {
         let max = rng.choice([5000, 8000, 20_000, 45_000]).unwrap_or(5000);
         let what = match rng.u32(0..6) {
-            0 => What::Worker { seed: rng.u64(..) },
-            1 if groups.time => {
-                What::Jump { who: Victim::Of(Nodes::all(nodes)), by_ms: rng.i64(2000..30_000) }
-            }
-            _ => What::Disconnect { seed: rng.u64(..), for_ms: rng.u64(2000..max) },
+            0 => FaultAction::Worker { seed: rng.u64(..) },
+            1 if groups.time => FaultAction::Jump {
+                who: Victim::Of(Nodes::all(nodes)),
+                by_ms: rng.i64(2000..30_000),
+            },
+            _ => FaultAction::Disconnect { seed: rng.u64(..), for_ms: rng.u64(2000..max) },
         };
-        (what, rng.u64(0..OUTAGE_EVERY_MS_MAX))
+        (what, rng.u64(0..OUTAGE_INTERVAL_MS_MAX))
     }));
-    numbered(faults)
+    number_faults(faults)
 }
 
-fn numbered(mut faults: Vec<Fault>) -> Vec<Fault> {
+fn number_faults(mut faults: Vec<Fault>) -> Vec<Fault> {
     collections::sort_by_key(&mut faults, |fault| (fault.round, fault.at_ms));
     for (id, fault) in (1..).zip(&mut faults) {
         fault.id = id;
@@ -447,23 +454,23 @@ fn numbered(mut faults: Vec<Fault>) -> Vec<Fault> {
 }
 
 /// Upgrades the nodes in turn, and occasionally downgrades a node. Some nodes are upgraded twice.
-fn programs(nodes: u64, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
+fn version_changes(nodes: u64, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
     let mut next = rng.u64(..);
-    recurring(rounds, PROGRAM_EVERY_MS_MAX, rng, |rng| {
+    recurring_faults(rounds, VERSION_INTERVAL_MS_MAX, rng, |rng| {
         let is_older = rng.u32(0..5) == 0;
         next = next.wrapping_add(1);
-        let what = What::Program { node: NodeId(1 + next % nodes), is_older };
-        (what, rng.u64(0..PROGRAM_EVERY_MS_MAX))
+        let what = FaultAction::Program { node: NodeId(1 + next % nodes), is_older };
+        (what, rng.u64(0..VERSION_INTERVAL_MS_MAX))
     })
 }
 
 /// Fills each round with a series of faults. The first fault starts before `first_ms_max`. `next`
 /// generates a fault and the delay until the following fault.
-fn recurring(
+fn recurring_faults(
     rounds: &[u64],
     first_ms_max: u64,
     rng: &mut Rng,
-    mut next: impl FnMut(&mut Rng) -> (What, u64),
+    mut next: impl FnMut(&mut Rng) -> (FaultAction, u64),
 ) -> Vec<Fault> {
     let mut faults = Vec::new();
     for (round, faulty_ms) in rounds.iter().enumerate() {
@@ -478,65 +485,72 @@ fn recurring(
 }
 
 /// Picks a victim. The victim is often the leader, because leader faults matter most.
-fn victim(nodes: u64, rng: &mut Rng) -> Victim {
-    if rng.u32(0..3) == 0 { Victim::Leader } else { Victim::Of(Nodes::one(rng, nodes)) }
+fn random_victim(nodes: u64, rng: &mut Rng) -> Victim {
+    if rng.u32(0..3) == 0 { Victim::Leader } else { Victim::Of(Nodes::random_one(rng, nodes)) }
 }
 
 /// Picks a duration: usually short, sometimes long enough for every node to notice.
-fn lasts(rng: &mut Rng) -> u64 {
+fn random_duration_ms(rng: &mut Rng) -> u64 {
     let max = rng.choice([300, 1500, 4000, 10_000]).unwrap_or(1000);
     rng.u64(20..max)
 }
 
-fn what(kind: Kind, nodes: u64, rng: &mut Rng) -> What {
-    let for_ms = lasts(rng);
-    let who = victim(nodes, rng);
+fn random_action(kind: Kind, nodes: u64, rng: &mut Rng) -> FaultAction {
+    let for_ms = random_duration_ms(rng);
+    let who = random_victim(nodes, rng);
     match kind {
         Kind::Crash => {
-            let who = if rng.u32(0..4) == 0 { Victim::Of(Nodes::some(rng, nodes)) } else { who };
+            let who =
+                if rng.u32(0..4) == 0 { Victim::Of(Nodes::random_subset(rng, nodes)) } else { who };
             let again = (rng.u32(0..8) == 0).then(|| rng.u64(0..20));
             // Some nodes stay down long enough to need a snapshot.
-            What::Crash { who, power: rng.bool(), torn: rng.bool(), down_ms: for_ms, again }
+            FaultAction::Crash { who, power: rng.bool(), torn: rng.bool(), down_ms: for_ms, again }
         }
         Kind::PowerAll => {
             let again = (rng.u32(0..8) == 0).then(|| rng.u64(0..20));
             let who = Victim::Of(Nodes::all(nodes));
-            What::Crash { who, power: true, torn: rng.bool(), down_ms: rng.u64(20..2000), again }
+            FaultAction::Crash {
+                who,
+                power: true,
+                torn: rng.bool(),
+                down_ms: rng.u64(20..2000),
+                again,
+            }
         }
         Kind::Halves | Kind::OneWay => {
-            let (from, both) = (Nodes::some(rng, nodes), matches!(kind, Kind::Halves));
-            What::Cut { from, to: from.others(nodes), both, flap_ms: 0, for_ms }
+            let (from, both) = (Nodes::random_subset(rng, nodes), matches!(kind, Kind::Halves));
+            FaultAction::Cut { from, to: from.complement(nodes), both, flap_ms: 0, for_ms }
         }
         Kind::Bridge => {
             // One node can reach both halves, but the halves cannot reach each other.
-            let bridge = Nodes::one(rng, nodes);
-            let from = Nodes(Nodes::some(rng, nodes).0 & !bridge.0);
-            let to = Nodes(from.others(nodes).0 & !bridge.0);
-            What::Cut { from, to, both: true, flap_ms: 0, for_ms }
+            let bridge = Nodes::random_one(rng, nodes);
+            let from = Nodes(Nodes::random_subset(rng, nodes).0 & !bridge.0);
+            let to = Nodes(from.complement(nodes).0 & !bridge.0);
+            FaultAction::Cut { from, to, both: true, flap_ms: 0, for_ms }
         }
         Kind::LeaderAlone => {
             let leave = rng.bool();
-            What::LeaderAlone { leave, reach: !leave || rng.bool(), for_ms }
+            FaultAction::LeaderAlone { leave, reach: !leave || rng.bool(), for_ms }
         }
         Kind::Flap => {
-            let from = Nodes::one(rng, nodes);
+            let from = Nodes::random_one(rng, nodes);
             let flap_ms = rng.u64(30..600);
-            What::Cut { from, to: from.others(nodes), both: rng.bool(), flap_ms, for_ms }
+            FaultAction::Cut { from, to: from.complement(nodes), both: rng.bool(), flap_ms, for_ms }
         }
-        Kind::Lose => What::Lose { percent: rng.u32(1..50), for_ms },
-        Kind::Repeat => What::Repeat { percent: rng.u32(1..50), for_ms },
-        Kind::Delay => What::Delay { ms: rng.u64(5..400), for_ms },
-        Kind::BreakTransfers => What::BreakTransfers { percent: rng.u32(5..80), for_ms },
-        Kind::Pause => What::Pause { who, for_ms },
-        Kind::Starve => What::Starve { who, every_ms: rng.u64(60..500), for_ms },
+        Kind::Lose => FaultAction::Lose { percent: rng.u32(1..50), for_ms },
+        Kind::Repeat => FaultAction::Repeat { percent: rng.u32(1..50), for_ms },
+        Kind::Delay => FaultAction::Delay { ms: rng.u64(5..400), for_ms },
+        Kind::BreakTransfers => FaultAction::BreakTransfers { percent: rng.u32(5..80), for_ms },
+        Kind::Pause => FaultAction::Pause { who, for_ms },
+        Kind::Starve => FaultAction::Starve { who, every_ms: rng.u64(60..500), for_ms },
         Kind::Jump => {
             let far = rng.choice([2000, 60_000, 4 * 3_600_000]).unwrap_or(1000);
-            What::Jump { who, by_ms: rng.i64(-far..=far) }
+            FaultAction::Jump { who, by_ms: rng.i64(-far..=far) }
         }
-        Kind::SlowDisk => What::SlowDisk { who, sync_ms: rng.u64(10..600), for_ms },
-        Kind::HangDisk => What::HangDisk { who, for_ms },
-        Kind::FailDisk => What::FailDisk { who, calls: rng.u64(0..12) },
-        Kind::FullDisk => What::FullDisk { who, for_ms },
+        Kind::SlowDisk => FaultAction::SlowDisk { who, sync_ms: rng.u64(10..600), for_ms },
+        Kind::HangDisk => FaultAction::HangDisk { who, for_ms },
+        Kind::FailDisk => FaultAction::FailDisk { who, calls: rng.u64(0..12) },
+        Kind::FullDisk => FaultAction::FullDisk { who, for_ms },
         Kind::Rot => {
             let node = NodeId(rng.u64(1..=nodes));
             let (damage, down_ms) = (rng.u64(..), rng.u64(20..3000));
@@ -546,13 +560,13 @@ fn what(kind: Kind, nodes: u64, rng: &mut Rng) -> What {
                 1 => None,
                 _ => Some(rng.u64(1..15_000)),
             };
-            What::Rot { node, seed: damage, down_ms, heal_after_ms }
+            FaultAction::Rot { node, seed: damage, down_ms, heal_after_ms }
         }
-        Kind::Worker => What::Worker { seed: rng.u64(..) },
-        Kind::Guard => What::Guard { seed: rng.u64(..) },
+        Kind::Worker => FaultAction::Worker { seed: rng.u64(..) },
+        Kind::Guard => FaultAction::Guard { seed: rng.u64(..) },
         Kind::Stop => {
             let who = if rng.u32(0..3) == 0 { Victim::Of(Nodes::all(nodes)) } else { who };
-            What::Stop { who, signals_all: rng.bool() }
+            FaultAction::Stop { who, signals_all: rng.bool() }
         }
     }
 }

@@ -94,7 +94,7 @@ impl Setup {
             only: Some(only.to_vec()),
             ..plan.clone()
         }) {
-            Err(broken) if kind(&broken) == kind(&failure.broken) => {
+            Err(broken) if violation_kind(&broken) == violation_kind(&failure.broken) => {
                 last = Some(broken);
                 true
             }
@@ -115,15 +115,15 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
         while world.step()? {
-            restores.watch(&world);
+            restores.save_if_due(&world);
         }
-        restores.follow(&mut world)?;
+        restores.run_restored(&mut world)?;
         hosts.as_mut().map_or(Ok(()), Hosts::run)?;
         Ok((scenarios::run(&plan)?, links::run(&plan)?))
     }));
     match outcome {
         Ok(Ok(((trace, mut counts), on_bad_links))) => {
-            world.note(trace);
+            world.mix_into_trace(trace);
             counts.add(world.lease_counts());
             let mut report = world.report();
             hosts.iter().for_each(|hosts| report.add(&hosts.world.report()));
@@ -139,7 +139,7 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
 }
 
 /// Returns a violation's text without its numbers, so that failures can be compared.
-fn kind(broken: &Broken) -> String {
+fn violation_kind(broken: &Broken) -> String {
     let first = broken.what.lines().next().unwrap_or_default();
     let words =
         first.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));

@@ -27,7 +27,7 @@ pub(super) struct Settings {
     pub(super) batched_percent: u32,
 }
 
-pub(super) fn limits(rng: &mut Rng) -> Limits {
+pub(super) fn random_limits(rng: &mut Rng) -> Limits {
     // The limit on finished jobs keeps its default. With a lower limit, a job could be purged
     // before a resent report arrives. The job model would then need a bound on report delays. The
     // age limit is disabled, because a clock jump of an hour would purge jobs.
@@ -46,7 +46,7 @@ impl Settings {
         }
     }
 
-    pub(super) fn draw(id: NodeId, rng: &mut Rng) -> Self {
+    pub(super) fn random(id: NodeId, rng: &mut Rng) -> Self {
         let mut raft = RaftConfig { promotion_ticks: 1_000 / TICK_MS, ..RaftConfig::new(id) };
         let small = |rng: &mut Rng| rng.u32(0..3) == 0;
         raft.window_entries_max = if rng.bool() { rng.usize(0..16) } else { rng.usize(16..200) };

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
 use crate::sim::actors::crons::QUEUE;
-use crate::sim::event::{Asker, Caller, EventKind};
+use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::world::World;
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{Reply, Request};
@@ -28,7 +28,7 @@ pub(super) struct Submitter {
     in_flight: BTreeMap<u64, u64>,
     accepted: u64,
     accepted_at: u64,
-    last_refusal: String,
+    last_rejection: String,
 }
 
 impl Submitter {
@@ -40,8 +40,8 @@ impl Submitter {
         self.accepted_at
     }
 
-    pub(super) fn last_refusal(&self) -> &str {
-        &self.last_refusal
+    pub(super) fn last_rejection(&self) -> &str {
+        &self.last_rejection
     }
 
     /// Takes the responses, and submits a job with about this many bytes to the leader.
@@ -52,7 +52,7 @@ impl Submitter {
             if let Reply::Submitted(_) = reply {
                 (self.accepted, self.accepted_at) = (self.accepted + 1, now);
             } else {
-                self.last_refusal = format!("{reply:?}");
+                self.last_rejection = format!("{reply:?}");
             }
         }
         self.in_flight.retain(|_, sent_at| now - *sent_at < TIMEOUT_MS);
@@ -67,7 +67,10 @@ impl Submitter {
             body: Body::Command(vec!["true".into(), "x".repeat(job_bytes)]),
             options: Options::shared(Options { ttl_ms: Some(TTL_MS), ..Options::default() }),
         };
-        let asker = Asker { caller: Caller::Submitter, corr: self.sent };
-        world.later(1, EventKind::Ask { to, request: Box::new(Request::SubmitJob(job)), asker });
+        let asker = Requester { caller: Caller::Submitter, corr: self.sent };
+        world.schedule_after(
+            1,
+            EventKind::Request { to, request: Box::new(Request::SubmitJob(job)), requester: asker },
+        );
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Viol
         "host-conditions" => hosts::run_every_condition(),
         "link-states" => matrix::run_every_combination(),
         "random-links" => links::run_random(seed, minutes),
-        "slow-link" => links::run_seeds(4, &bandwidth::crawl),
+        "slow-link" => links::run_seeds(4, &bandwidth::run_very_slow_links),
         "full-uplink" => links::run_seeds(6, &bandwidth::restart_on_shared_uplink),
         "slow-follower" => links::run_seeds(10, &bandwidth::slow_follower),
         _ => return None,

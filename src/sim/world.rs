@@ -16,7 +16,7 @@ use crate::sim::actors::access::Access;
 use crate::sim::actors::crons::CronPatience;
 use crate::sim::checks::Checks;
 use crate::sim::checks::expiries::ExpiryWatch;
-use crate::sim::checks::healing::Questions;
+use crate::sim::checks::healing::HealingRequests;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::oracle::Oracle;
 use crate::sim::cluster::network::Network;
@@ -25,9 +25,9 @@ use crate::sim::cluster::operator::{Operator, SPARES};
 use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{Durable, Store};
 use crate::sim::cluster::uplinks::Uplinks;
-use crate::sim::event::{Asker, Caller, EventKind, Queue};
-use crate::sim::faults::{Fault, Groups, draw, with_member_changes, with_outages};
-use crate::sim::settings::limits;
+use crate::sim::event::{Caller, EventKind, Queue, Requester};
+use crate::sim::faults::{Fault, Groups, generate_faults, with_member_changes, with_outages};
+use crate::sim::settings::random_limits;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
 use crate::wire::message::Reply;
@@ -165,7 +165,7 @@ pub struct World {
     /// `plan.nodes` counts all machines, including spares.
     pub(super) plan: Plan,
     /// Number of machines that bootstrap the cluster.
-    pub(super) founders: u64,
+    pub(super) initial_nodes: u64,
     pub(super) operator: Operator,
     pub(super) rng: Rng,
     pub(super) now: u64,
@@ -177,13 +177,13 @@ pub struct World {
     pub(super) uplinks: Uplinks,
     pub(super) transfers: Transfers,
     pub(super) oracle: Oracle,
-    pub(super) questions: Questions,
+    pub(super) healing_requests: HealingRequests,
     pub(super) limits: Limits,
     pub(super) faults: Vec<Fault>,
     /// The length of each round's fault phase, in ms.
     rounds: Vec<u64>,
     pub(super) round: usize,
-    round_began: u64,
+    round_started_at: u64,
     pub(super) healed_at: Option<u64>,
     pub(super) actors: Actors,
     /// A third of the worlds use tokens.
@@ -216,11 +216,11 @@ pub fn mix(hash: u64, value: u64) -> u64 {
 impl World {
     #[must_use]
     pub fn new(plan: Plan) -> Self {
-        let founders = plan.nodes.clamp(1, NODES_MAX);
+        let initial_nodes = plan.nodes.clamp(1, NODES_MAX);
         let mut chores = Rng::with_seed(mix(0x6f70_6572_6174_6f72, plan.seed));
         let changes = plan.groups.net && plan.groups.disk && chores.u32(0..3) == 0;
         // A set of machines is an 8-bit mask, so there are at most eight.
-        let nodes = if changes { (founders + SPARES).min(8) } else { founders };
+        let nodes = if changes { (initial_nodes + SPARES).min(8) } else { initial_nodes };
         let mut rng = Rng::with_seed(mix(0x7261_6674_712d_7369, plan.seed));
         // Newcomers and `Asleep` faults have their own random generators, so they do not affect
         // other random choices.
@@ -233,7 +233,8 @@ impl World {
         if let Some(first) = rounds.first_mut().filter(|_| has_long_attempts) {
             *first += LONG_ROUND_MS;
         }
-        let mut faults = draw(plan.groups, nodes, &rounds, &mut rng.fork(), &mut own.fork());
+        let mut faults =
+            generate_faults(plan.groups, nodes, &rounds, &mut rng.fork(), &mut own.fork());
         if changes {
             faults = with_member_changes(faults, &rounds, &mut chores);
         }
@@ -245,7 +246,7 @@ impl World {
         }
         let access_seed = mix(0x7265_766f_6b65, plan.seed);
         let mut world = Self {
-            founders,
+            initial_nodes,
             operator: Operator::default(),
             now: BEGIN_MS,
             queue: Queue::default(),
@@ -255,12 +256,12 @@ impl World {
             uplinks: Uplinks::default(),
             transfers: Transfers::new(rng.fork()),
             oracle: Oracle::default(),
-            questions: Questions::default(),
-            limits: limits(&mut rng.fork()),
+            healing_requests: HealingRequests::default(),
+            limits: random_limits(&mut rng.fork()),
             faults,
             rounds,
             round: 0,
-            round_began: 0,
+            round_started_at: 0,
             healed_at: None,
             actors: Actors::new(&mut rng.fork(), &mut own, nodes),
             access: access_seed.is_multiple_of(3).then(|| Access::new(access_seed, nodes)),
@@ -312,7 +313,7 @@ impl World {
         report.reread = self.actors.reread();
         let checked = self.checks.total();
         (report.histories, report.operations) = (checked.histories, checked.operations);
-        report.reconfigured = self.oracle.reconfigured();
+        report.reconfigured = self.oracle.reconfigurations();
         report.committed = self.oracle.commit_index().0;
         report.slots = self.checks.crons_fired();
         report
@@ -326,16 +327,16 @@ impl World {
     #[must_use]
     pub fn broken(&self, what: Violation) -> Broken {
         let at_ms = self.now - BEGIN_MS;
-        Broken { what, at_ms, round: (self.round, self.now - self.round_began) }
+        Broken { what, at_ms, round: (self.round, self.now - self.round_started_at) }
     }
 
     /// Runs the next event. Returns `false` when the world has ended.
     pub fn step(&mut self) -> Result<bool, Violation> {
-        let Some((at, what)) = self.queue.next() else { return Ok(false) };
+        let Some((at, what)) = self.queue.pop() else { return Ok(false) };
         self.now = at;
-        self.note(at);
+        self.mix_into_trace(at);
         if matches!(what, EventKind::Settle) {
-            return self.settle();
+            return self.end_round_if_settled();
         }
         self.handle_event(what)?;
         Ok(true)
@@ -354,31 +355,31 @@ impl World {
         &self.faults
     }
 
-    pub(super) fn later(&mut self, after: u64, what: EventKind) {
-        self.queue.at(self.now + after, what);
+    pub(super) fn schedule_after(&mut self, after: u64, what: EventKind) {
+        self.queue.schedule(self.now + after, what);
     }
 
-    pub(super) fn note(&mut self, value: u64) {
+    pub(super) fn mix_into_trace(&mut self, value: u64) {
         self.report.trace = mix(self.report.trace, value);
     }
 
     pub(super) fn node(&mut self, id: NodeId) -> Option<&mut Node> {
-        self.nodes.get_mut(place(id))
+        self.nodes.get_mut(node_index(id))
     }
 
     /// Returns a node if it is still running with the given `life`.
-    pub(super) fn alive(&mut self, id: NodeId, life: u64) -> Option<&mut Node> {
+    pub(super) fn node_if_alive(&mut self, id: NodeId, life: u64) -> Option<&mut Node> {
         self.node(id).filter(|node| node.life == life && node.replica.is_some())
     }
 
     /// Returns a node's replica if the node is running.
-    pub(super) fn replica(&self, id: NodeId) -> Option<&Replica<Asker>> {
-        self.nodes.get(place(id))?.replica.as_ref()
+    pub(super) fn replica(&self, id: NodeId) -> Option<&Replica<Requester>> {
+        self.nodes.get(node_index(id))?.replica.as_ref()
     }
 
     /// Returns a node's storage if the node has not restarted since `life`.
     pub(super) fn store(&mut self, id: NodeId, life: u64) -> Option<&mut Store> {
-        self.alive(id, life)?.store.as_mut()
+        self.node_if_alive(id, life)?.store.as_mut()
     }
 
     /// Returns the leader with the highest term.
@@ -395,40 +396,41 @@ impl World {
     }
 
     pub(super) fn begin_round(&mut self) {
-        self.round_began = self.now;
+        self.round_started_at = self.now;
         self.healed_at = None;
         self.operator = Operator::default();
         self.actors.allow_long_attempts(self.has_long_attempts);
         for (number, fault) in self.faults.iter().enumerate() {
             if fault.round == self.round {
-                self.queue.at(self.now + fault.at_ms, EventKind::Fault(number));
+                self.queue.schedule(self.now + fault.at_ms, EventKind::Fault(number));
             }
         }
         let faulty_ms = self.rounds.get(self.round).copied().unwrap_or_default();
-        self.later(faulty_ms, EventKind::Heal);
+        self.schedule_after(faulty_ms, EventKind::Heal);
         self.wake_actors();
     }
 
     fn handle_event(&mut self, what: EventKind) -> Result<(), Violation> {
-        if let Some(awake) = self.wakes(&what) {
+        if let Some(awake) = self.recipient_wake_at(&what) {
             // A paused node receives its disk's completions when it wakes.
-            self.queue.at(awake, what);
+            self.queue.schedule(awake, what);
             return Ok(());
         }
         match what {
             EventKind::Tick { node, life } => self.tick(node, life),
-            EventKind::Call { from, life, to, pause_ms } => self.call(from, life, to, pause_ms),
+            EventKind::Dial { from, life, to, pause_ms } => self.dial(from, life, to, pause_ms),
             EventKind::Message { from, name, dir, to, to_dir, message } => {
                 let is_wiped = |node: &Node| node.has_joined && node.dir != to_dir;
-                if !self.may_link(from, to) || self.nodes.get(place(to)).is_some_and(is_wiped) {
+                if !self.may_link(from, to) || self.nodes.get(node_index(to)).is_some_and(is_wiped)
+                {
                     // A connection breaks when the remote node's disk is replaced.
                     return Ok(());
                 }
                 if let Some(replica) = self.replica(to) {
                     let last = replica.raft().last_index();
-                    self.questions.arrives(from, to, &message.message, last);
+                    self.healing_requests.record_incoming(from, to, &message.message, last);
                 }
-                self.turn(to, Input::Peer { from: name, dir, message: *message })
+                self.deliver_input(to, Input::Peer { from: name, dir, message: *message })
             }
             EventKind::Condition { name, dir, to, condition } => {
                 if let Some(node) = self.node(to).filter(|node| node.replica.is_some()) {
@@ -441,10 +443,10 @@ impl World {
                 Ok(())
             }
             EventKind::Clean { node, life, cleanup } => self.clean(node, life, cleanup),
-            EventKind::PeerLost { node, lost } => self.turn(node, Input::PeerLost(lost)),
-            EventKind::Synced { node, life, seq } => self.synced(node, life, seq),
-            EventKind::Read { node, life, read } => self.read(node, life, &read),
-            EventKind::SnapshotWritten { node, life } => self.snapshot_written(node, life),
+            EventKind::PeerLost { node, lost } => self.deliver_input(node, Input::PeerLost(lost)),
+            EventKind::Synced { node, life, seq } => self.complete_sync(node, life, seq),
+            EventKind::Read { node, life, read } => self.complete_read(node, life, &read),
+            EventKind::SnapshotWritten { node, life } => self.complete_snapshot(node, life),
             EventKind::Release { node, life, up_to } => self.release(node, life, up_to),
             EventKind::Prepare { node, life } => {
                 if let Some(store) = self.store(node, life) {
@@ -452,23 +454,26 @@ impl World {
                 }
                 Ok(())
             }
-            EventKind::Bulk { from, to, token, step } => self.bulk(from, to, token, step),
+            EventKind::Bulk { from, to, token, step } => self.step_transfer(from, to, token, step),
             EventKind::SnapshotEnded { from, life, to, outcome } => {
-                self.snapshot_ended(from, life, to, outcome)
+                self.report_transfer_outcome(from, life, to, outcome)
             }
-            EventKind::Ask { to, request, asker } => {
+            EventKind::Request { to, request, requester } => {
                 let now = self.now;
                 let Some(node) = self.node(to) else { return Ok(()) };
                 let arrived = node.ticks(now);
-                self.turn(to, Input::Request { request: *request, waiter: asker, arrived })
+                self.deliver_input(
+                    to,
+                    Input::Request { request: *request, waiter: requester, arrived },
+                )
             }
-            EventKind::Answered { asker, reply } => {
-                self.deliver(asker, *reply);
+            EventKind::Response { requester, reply } => {
+                self.deliver(requester, *reply);
                 Ok(())
             }
-            EventKind::Actors => self.act(),
-            EventKind::Operator => self.operate(),
-            EventKind::Start(id) => self.start(id),
+            EventKind::Actors => self.run_actors(),
+            EventKind::Operator => self.run_operator(),
+            EventKind::Start(id) => self.start_node(id),
             EventKind::OldDisks(number) => {
                 if number == self.report.new_disks {
                     self.return_old_disks();
@@ -476,12 +481,12 @@ impl World {
                 Ok(())
             }
             EventKind::Relapse { node, life } => {
-                self.relapse(node, life);
+                self.cut_power_if_healing(node, life);
                 Ok(())
             }
-            EventKind::HandOver(node) => self.hand_over(node),
+            EventKind::HandOver(node) => self.transfer_leadership(node),
             EventKind::Exit { node, life } => {
-                if self.alive(node, life).is_some() {
+                if self.node_if_alive(node, life).is_some() {
                     self.stop(node, "it was asked to stop");
                 }
                 Ok(())
@@ -497,18 +502,18 @@ impl World {
             EventKind::Heal => {
                 self.heal_all();
                 self.healed_at = Some(self.now);
-                self.later(SETTLE_MS, EventKind::Settle);
+                self.schedule_after(SETTLE_MS, EventKind::Settle);
                 Ok(())
             }
             EventKind::Settle => Ok(()),
         }
     }
 
-    fn deliver(&mut self, Asker { caller, corr }: Asker, reply: Reply) {
+    fn deliver(&mut self, Requester { caller, corr }: Requester, reply: Reply) {
         match (caller, &mut self.access) {
             (Caller::Actor(actor), _) => self.actors.answered(actor, corr, reply, self.now),
             (Caller::TokenUser(_), Some(access)) => {
-                access.user.calling.answered(corr, reply, self.now)
+                access.user.calls.answered(corr, reply, self.now)
             }
             (Caller::Submitter, _) => self.submitter_replies.push((corr, reply)),
             (Caller::TokenUser(_), None) => unreachable!("this world has no token user"),
@@ -517,7 +522,7 @@ impl World {
     }
 
     /// Returns the wake time of a disk event's recipient, if the recipient is paused.
-    fn wakes(&self, what: &EventKind) -> Option<u64> {
+    fn recipient_wake_at(&self, what: &EventKind) -> Option<u64> {
         let node = match what {
             EventKind::Synced { node, .. }
             | EventKind::Read { node, .. }
@@ -527,14 +532,14 @@ impl World {
             | EventKind::Prepare { node, .. }
             | EventKind::PeerLost { node, .. }
             | EventKind::SnapshotEnded { from: node, .. }
-            | EventKind::Call { from: node, .. }
+            | EventKind::Dial { from: node, .. }
             | EventKind::Bulk { from: node, .. } => node,
             EventKind::Tick { .. }
             | EventKind::Message { .. }
             | EventKind::Condition { .. }
             | EventKind::Transmit
-            | EventKind::Ask { .. }
-            | EventKind::Answered { .. }
+            | EventKind::Request { .. }
+            | EventKind::Response { .. }
             | EventKind::Actors
             | EventKind::Operator
             | EventKind::Start(_)
@@ -546,7 +551,7 @@ impl World {
             | EventKind::Heal
             | EventKind::Settle => return None,
         };
-        let until = self.nodes.get(place(*node))?.paused_until;
+        let until = self.nodes.get(node_index(*node))?.paused_until;
         (self.now < until).then_some(until)
     }
 
@@ -557,18 +562,18 @@ impl World {
         let at = self.actors.wake_at(self.now, more).min(user_at.max(self.now + 1));
         if at < self.actors_at || self.actors_at <= self.now {
             self.actors_at = at;
-            self.queue.at(at, EventKind::Actors);
+            self.queue.schedule(at, EventKind::Actors);
         }
     }
 
-    fn act(&mut self) -> Result<(), Violation> {
+    fn run_actors(&mut self) -> Result<(), Violation> {
         let now = self.now;
         if now != self.actors_at {
             return Ok(());
         }
         let more = self.healed_at.is_none();
         let nodes = &self.nodes;
-        let up = |id: NodeId| nodes.get(place(id)).is_some_and(|node| node.replica.is_some());
+        let up = |id: NodeId| nodes.get(node_index(id)).is_some_and(|node| node.replica.is_some());
         let sendings = self.actors.step(now, more, &up, &mut self.checks)?.into_iter();
         let mut sendings: Vec<_> =
             sendings.map(|(by, sending)| (Caller::Actor(by), sending)).collect();
@@ -582,17 +587,20 @@ impl World {
             }
         }
         for (node, worker, incarnation) in self.actors.announcements() {
-            self.turn(node, Input::LocalWorker { worker, incarnation })?;
+            self.deliver_input(node, Input::LocalWorker { worker, incarnation })?;
         }
         for node in self.actors.stopped() {
-            self.hand_over(node)?;
+            self.transfer_leadership(node)?;
         }
         for (caller, sending) in sendings {
-            if !self.network.loses(now) {
-                let after = self.network.takes(now);
-                let asker = Asker { caller, corr: sending.corr };
+            if !self.network.should_drop(now) {
+                let after = self.network.random_latency_ms(now);
+                let asker = Requester { caller, corr: sending.corr };
                 let request = Box::new(sending.request);
-                self.later(after, EventKind::Ask { to: sending.to, request, asker });
+                self.schedule_after(
+                    after,
+                    EventKind::Request { to: sending.to, request, requester: asker },
+                );
             }
         }
         self.wake_actors();
@@ -600,9 +608,9 @@ impl World {
     }
 
     /// Ends the round if the healed world has settled. Returns `false` after the last round.
-    fn settle(&mut self) -> Result<bool, Violation> {
-        self.follow_members();
-        let replica = self.leader().and_then(|id| self.nodes.get(place(id))?.replica.as_ref());
+    fn end_round_if_settled(&mut self) -> Result<bool, Violation> {
+        self.start_joined_members();
+        let replica = self.leader().and_then(|id| self.nodes.get(node_index(id))?.replica.as_ref());
         // With the smallest limits, a leader takes seconds to apply its log. No cron fires during
         // that time.
         let replica = replica.filter(|replica| replica.raft().own_term_applied());
@@ -616,7 +624,7 @@ impl World {
             self.leader().map_or(Ok(()), check)?;
         }
         let since = self.now - healed_at;
-        if let Some(why) = self.unsettled() {
+        if let Some(why) = self.describe_unsettled() {
             if self.now - healed_at.max(self.detached_at) > FAULT_FREE_MS_MAX {
                 let (state, jobs) = (self.describe(), self.describe_unfinished());
                 return Err(format!(
@@ -631,7 +639,7 @@ impl World {
                      within {LEADER_MS_MAX} ms\n{state}"
                 ));
             }
-            self.later(SETTLE_MS, EventKind::Settle);
+            self.schedule_after(SETTLE_MS, EventKind::Settle);
             return Ok(true);
         }
         let whole = self.nodes.iter().find_map(|node| node.replica.as_ref());
@@ -651,9 +659,9 @@ impl World {
     }
 
     /// Describes what a healed world is still waiting for.
-    fn unsettled(&self) -> Option<String> {
+    fn describe_unsettled(&self) -> Option<String> {
         if !self.actors.is_idle()
-            || self.access.as_ref().is_some_and(|it| !it.user.calling.is_empty())
+            || self.access.as_ref().is_some_and(|it| !it.user.calls.is_empty())
         {
             return Some("a client is still waiting for a response".into());
         }
@@ -661,7 +669,7 @@ impl World {
         let mut digests = BTreeMap::new();
         for node in &self.nodes {
             let Some(replica) = &node.replica else {
-                match node.out {
+                match node.down_reason {
                     Some(_) => continue,
                     None => return Some(format!("node {} is down", node.id)),
                 }
@@ -704,7 +712,7 @@ impl World {
 
     /// Describes each node in one line, for a violation report.
     pub(super) fn describe(&self) -> String {
-        let line = |node: &Node| match (&node.replica, &node.out) {
+        let line = |node: &Node| match (&node.replica, &node.down_reason) {
             (Some(replica), _) => {
                 let raft = replica.raft();
                 let healing = if raft.is_healing() { " (healing)" } else { "" };
@@ -736,6 +744,6 @@ impl World {
 }
 
 /// Returns a node's index in the list of nodes.
-pub(super) fn place(id: NodeId) -> usize {
+pub(super) fn node_index(id: NodeId) -> usize {
     usize::try_from(id.0).unwrap_or_default().wrapping_sub(1)
 }

@@ -34,7 +34,7 @@ struct State {
     is_restoring: bool,
     /// The restored files that the metrics do not count yet.
     restored: u64,
-    found: u64,
+    found_count: u64,
 }
 
 impl State {
@@ -61,7 +61,7 @@ impl Damage {
             return false;
         }
         if state.files.insert(file) {
-            state.found += 1;
+            state.found_count += 1;
             state.is_suspect = true;
             drop(state);
             log::error!("stored data is damaged and will be repaired: {what}");
@@ -77,7 +77,7 @@ impl Damage {
 
     pub(super) fn count_restored(&self) {
         let mut state = self.state();
-        state.found += 1;
+        state.found_count += 1;
         state.restored += 1;
     }
 
@@ -128,8 +128,8 @@ impl Damage {
     }
 
     /// Returns how many damaged files were found since the start.
-    pub(crate) fn found(&self) -> u64 {
-        self.state().found
+    pub(crate) fn found_count(&self) -> u64 {
+        self.state().found_count
     }
 
     pub(crate) fn files(&self) -> BTreeSet<DataFile> {

@@ -87,7 +87,7 @@ impl Watch<Directory> for FileWatch {
                 }
                 Err(error) if is_transient(&error) => {
                     if is_out_of_space(&error) {
-                        self.free_space(&mut watched)?;
+                        self.reclaim_space(&mut watched)?;
                     }
                     if (retry + 1).is_power_of_two() {
                         log::error!(
@@ -122,7 +122,7 @@ impl FileWatch {
 
     /// Drops the files that hold no data. One segment's space is enough for a restore, because each
     /// copy frees its original.
-    fn free_space(&self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
+    fn reclaim_space(&self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
         while watched.log.remove_parked()? {}
         if watched.background.spare().is_some() {
             remove_if_present(&self.disk, &segment_name(watched.log.segment() + 1))?;
@@ -154,7 +154,7 @@ impl FileWatch {
         if identity::load(&ReadOnly::new(path)).is_ok_and(|it| it.dir != self.keeper.now().dir) {
             return Err(lost("another node's directory is in its place"));
         }
-        if find(identity::parent_of(path))?.is_none() {
+        if metadata_if_exists(identity::parent_of(path))?.is_none() {
             return Err(lost("so was its parent"));
         }
         self.restore("the data directory", || {
@@ -214,7 +214,7 @@ impl FileWatch {
         }
         if !log.has_last_record() {
             let what = format!("{} has lost its last record", segment_name(log.segment()));
-            self.alarm.damaged(DataFile::Segment(log.segment()), what);
+            self.alarm.report_damage(DataFile::Segment(log.segment()), what);
         }
         Ok(())
     }
@@ -234,8 +234,8 @@ impl FileWatch {
             self.restore(&name, || log.restore_segment(number, &file))?;
             self.restored = self.restored.max(Some(number));
         }
-        if let Some(what) = self.find_loss(&name, bytes)? {
-            self.alarm.damaged(DataFile::Segment(number), what);
+        if let Some(what) = self.describe_loss(&name, bytes)? {
+            self.alarm.report_damage(DataFile::Segment(number), what);
         }
         Ok(())
     }
@@ -264,10 +264,10 @@ impl FileWatch {
         for file in self.snapshots.all() {
             let name = name_of(&file);
             // Another thread may have removed an obsolete snapshot meanwhile.
-            if let Some(what) = self.find_loss(&name, file.bytes)?
+            if let Some(what) = self.describe_loss(&name, file.bytes)?
                 && self.snapshots.all().contains(&file)
             {
-                self.alarm.damaged(DataFile::Snapshot(name), what);
+                self.alarm.report_damage(DataFile::Snapshot(name), what);
             }
         }
         Ok(())
@@ -301,20 +301,20 @@ impl FileWatch {
             return Ok(id(open) == id(found));
         }
         // The name is missing, or a seccomp filter denies `statx`.
-        let (open, found) = (file.metadata()?, find(&path)?);
+        let (open, found) = (file.metadata()?, metadata_if_exists(&path)?);
         Ok(found.is_some_and(|found| (found.dev(), found.ino()) == (open.dev(), open.ino())))
     }
 
     /// Describes the loss if a file is missing or shorter than `bytes`.
-    fn find_loss(&self, name: &str, bytes: u64) -> io::Result<Option<String>> {
-        Ok(match find(&self.disk.path().join(name))? {
+    fn describe_loss(&self, name: &str, bytes: u64) -> io::Result<Option<String>> {
+        Ok(match metadata_if_exists(&self.disk.path().join(name))? {
             None => Some(format!("{name} was deleted or moved")),
             Some(found) => (found.len() < bytes).then(|| format!("{name} was truncated")),
         })
     }
 }
 
-fn find(path: &Path) -> io::Result<Option<Metadata>> {
+fn metadata_if_exists(path: &Path) -> io::Result<Option<Metadata>> {
     match fs::metadata(path) {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

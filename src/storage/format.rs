@@ -163,11 +163,11 @@ pub fn header(place: Place, length: u32, crc: u32, seq: u64) -> Vec<u8> {
     header.extend(crc.to_le_bytes());
     header.extend(GROUP.to_le_bytes());
     header.extend(seq.to_le_bytes());
-    header.extend(check(place, &header).to_le_bytes());
+    header.extend(header_check(place, &header).to_le_bytes());
     header
 }
 
-fn check(place: Place, header: &[u8]) -> u64 {
+fn header_check(place: Place, header: &[u8]) -> u64 {
     let mut covered = [0; CHECKED_BYTES + 8];
     let bytes = header.iter().copied().chain(place.segment.to_le_bytes());
     covered.iter_mut().zip(bytes).for_each(|(into, byte)| *into = byte);
@@ -280,7 +280,7 @@ impl Header {
         let crc = reader.u32()?;
         let group = reader.u32()?;
         let seq = reader.u64()?;
-        let is_whole = check(place, bytes.get(..CHECKED_BYTES)?) == reader.u64()?;
+        let is_whole = header_check(place, bytes.get(..CHECKED_BYTES)?) == reader.u64()?;
         let is_possible = length <= PAYLOAD_BYTES_MAX && group == GROUP && seq <= NUMBER_MAX;
         (is_whole && is_possible).then_some(Self { length, crc, seq })
     }

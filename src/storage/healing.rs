@@ -86,28 +86,30 @@ pub fn set_aside<D: Disk>(
 pub fn find_damage<D: Disk>(disk: &D, identity: Identity) -> Result<Option<String>, OpenError> {
     let snapshots = match Snapshots::open(disk) {
         Ok(snapshots) => snapshots,
-        Err(error) => return unusable(error).map(Some),
+        Err(error) => return describe_unusable(error).map(Some),
     };
     let survey = Survey::of(disk, identity.salt)
         .and_then(|survey| check(&survey, identity, snapshots.reach()).map(|()| survey));
     let log_first = match survey {
         Ok(survey) => survey.first_index(),
         Err(OpenError::Io { path, error }) if is_unreadable(&error) => {
-            return Ok(Some(unreadable(&path, &error)));
+            return Ok(Some(describe_unreadable(&path, &error)));
         }
         Err(error) if error.is_damage() => return Ok(Some(error.to_string())),
         Err(error) => return Err(error),
     };
     match snapshots.load(log_first, &mut |_record| Ok(())) {
         Ok(_) => Ok(None),
-        Err(error) => unusable(error).map(Some),
+        Err(error) => describe_unusable(error).map(Some),
     }
 }
 
 /// Describes a snapshot's damage. Any other kind of error is returned unchanged.
-fn unusable(error: SnapshotError) -> Result<String, OpenError> {
+fn describe_unusable(error: SnapshotError) -> Result<String, OpenError> {
     match error {
-        SnapshotError::Io(error) if is_unreadable(&error) => Ok(unreadable("a snapshot", &error)),
+        SnapshotError::Io(error) if is_unreadable(&error) => {
+            Ok(describe_unreadable("a snapshot", &error))
+        }
         SnapshotError::Io(error) => Err(OpenError::io("a snapshot")(error)),
         SnapshotError::Damaged { .. }
         | SnapshotError::OutOfOrder { .. }
@@ -116,7 +118,7 @@ fn unusable(error: SnapshotError) -> Result<String, OpenError> {
     }
 }
 
-fn unreadable(path: &str, error: &io::Error) -> String {
+fn describe_unreadable(path: &str, error: &io::Error) -> String {
     format!("the disk cannot read {path}: {error}")
 }
 

@@ -30,7 +30,7 @@ const FORMAT_HEALING: u32 = 4;
 /// The format after the cluster's level has risen. The identity records the level. Versions without
 /// support for that level must not start. The first release rejects this format number before it
 /// reads the log.
-const FORMAT_RISEN: u32 = 5;
+const FORMAT_UPGRADED: u32 = 5;
 
 /// A placeholder node id: the directory has no id yet, or the caller accepts any id.
 pub const UNNAMED: NodeId = NodeId(0);
@@ -106,7 +106,7 @@ impl Identity {
     /// Chooses the lowest format that keeps unsuitable versions from starting.
     fn with_format(self) -> Self {
         let format = match self.mark {
-            _ if !self.level.is_first() => FORMAT_RISEN,
+            _ if !self.level.is_first() => FORMAT_UPGRADED,
             Mark::Whole => FORMAT,
             Mark::Healing | Mark::SettingAside(_) => FORMAT_HEALING,
         };
@@ -134,7 +134,7 @@ impl<D: Disk> Keeper<D> {
     /// Durably raises the directory's level before data of that level is written. An older version
     /// then refuses to start on the directory.
     pub fn rise(&self, level: Level) -> io::Result<()> {
-        self.change(|identity| identity.level = identity.level.max(level))
+        self.update(|identity| identity.level = identity.level.max(level))
     }
 
     #[must_use]
@@ -144,17 +144,17 @@ impl<D: Disk> Keeper<D> {
 
     /// Durably records the node id that the cluster assigned.
     pub fn name(&self, node: NodeId) -> io::Result<()> {
-        self.change(|identity| identity.node = node)
+        self.update(|identity| identity.node = node)
     }
 
     /// Durably records that this directory has left its cluster permanently.
     pub fn retire(&self) -> io::Result<()> {
-        self.change(|identity| identity.is_retired = true)
+        self.update(|identity| identity.is_retired = true)
     }
 
     /// Durably records that this directory replaces a lost directory, and must not bootstrap.
     pub fn forbid_founding(&self) -> io::Result<()> {
-        self.change(|identity| identity.never_founds = true)
+        self.update(|identity| identity.never_founds = true)
     }
 
     /// Durably records that the log has reached a segment. Call it after the segment's first record
@@ -177,7 +177,7 @@ impl<D: Disk> Keeper<D> {
 
     /// Durably records that the log has synced the record with this number.
     pub(super) fn record_end(&self, seq: u64) -> io::Result<()> {
-        self.change(|identity| identity.last_record = Some(seq))
+        self.update(|identity| identity.last_record = Some(seq))
     }
 
     pub(super) fn disk(&self) -> &D {
@@ -195,7 +195,7 @@ impl<D: Disk> Keeper<D> {
         write(&self.disk, &self.identity())
     }
 
-    fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+    fn update(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
         let mut changed = *identity;
         change(&mut changed);
@@ -365,7 +365,7 @@ pub fn load<D: Disk>(disk: &D) -> Result<Identity, OpenError> {
     if level > Level::NEWEST {
         return Err(OpenError::Newer(level));
     }
-    if !(FORMAT..=FORMAT_RISEN).contains(&format) {
+    if !(FORMAT..=FORMAT_UPGRADED).contains(&format) {
         return Err(OpenError::Version(format));
     }
     unpack(body, Structs::Either).map_err(unreadable)

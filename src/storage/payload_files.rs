@@ -55,7 +55,7 @@ impl<F: DiskFile> Segment<F> {
         let Some(catalogue) = self.catalogue.upgrade() else { return };
         let alarm = lock(&catalogue).alarm.clone();
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
-        alarm.damaged(DataFile::Segment(self.number), what);
+        alarm.report_damage(DataFile::Segment(self.number), what);
     }
 }
 
@@ -129,7 +129,7 @@ impl<F: DiskFile> Snapshot<F> {
 
     fn report_damage(&self, at: u64, what: &str) {
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
-        self.alarm.damaged(DataFile::Snapshot(self.name.clone()), what);
+        self.alarm.report_damage(DataFile::Snapshot(self.name.clone()), what);
     }
 }
 

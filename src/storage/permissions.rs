@@ -43,7 +43,7 @@ pub(crate) fn restrict_data_directory(path: &Path) {
         }
     }
     let shown = path.display();
-    match File::open(path).and_then(|directory| clear(&directory, bits)) {
+    match File::open(path).and_then(|directory| clear_bits(&directory, bits)) {
         Ok(true) => log::info!("removed other users' access to {shown}"),
         Ok(false) => {}
         Err(error) => log::info!("cannot restrict {shown} itself, only the files in it: {error}"),
@@ -99,7 +99,7 @@ fn restrict_entry(path: &Path) {
     }
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
-    if let Err(error) = opened.and_then(|file| clear(&file, GROUP | OTHERS)) {
+    if let Err(error) = opened.and_then(|file| clear_bits(&file, GROUP | OTHERS)) {
         log::warn!("cannot make {} private: {error}. Run `chmod go=` on it", path.display());
     }
 }
@@ -108,7 +108,7 @@ fn restrict_entry(path: &Path) {
 ///
 /// The group keeps its access to another owner's file, because this process may depend on it. It
 /// also keeps its access to a setgid directory, by which Kubernetes recognizes an `fsGroup` volume.
-fn clear(file: &File, bits: u32) -> io::Result<bool> {
+fn clear_bits(file: &File, bits: u32) -> io::Result<bool> {
     let metadata = file.metadata()?;
     let needs_group = metadata.uid() != geteuid().as_raw() || metadata.mode() & SETGID != 0;
     let bits = metadata.mode() & if needs_group { bits & OTHERS } else { bits };

@@ -29,7 +29,7 @@ use crate::types::{Index, Term};
 pub const ASIDE: &str = "damaged-";
 
 /// Files with these prefixes are moved: all log segments and snapshots, including incomplete files.
-const MOVED: [&str; 4] = ["log-", "log.tmp-", "snap-", "snap."];
+const MOVED_PREFIXES: [&str; 4] = ["log-", "log.tmp-", "snap-", "snap."];
 
 /// Maximum entries passed to Raft at startup: one full window.
 const TAIL_ENTRIES_MAX: u64 = 1000;
@@ -65,7 +65,7 @@ struct ScanState {
     released: bool,
     /// The previous segment and the end of its records. A gap between segments is reported at that
     /// position.
-    former: Option<(String, usize)>,
+    previous: Option<(String, usize)>,
 }
 
 /// Where the records of one segment end.
@@ -128,7 +128,7 @@ pub fn check<D: Disk>(
 
 /// The result of a read-only scan of all segments.
 pub struct Survey<D: Disk> {
-    story: ScanState,
+    scan: ScanState,
     segments: Files<D::File>,
     ends: BTreeMap<u64, End>,
     unfinished: Vec<String>,
@@ -138,7 +138,7 @@ pub struct Survey<D: Disk> {
 impl<D: Disk> Survey<D> {
     /// Reads all segments. Fails with [`OpenError::Damaged`] if synced data cannot be read.
     pub fn of(disk: &D, salt: u64) -> Result<Self, OpenError> {
-        let mut story = ScanState::default();
+        let mut scan = ScanState::default();
         let mut segments: Files<D::File> = BTreeMap::new();
         let mut ends: BTreeMap<u64, End> = BTreeMap::new();
         let Listing { numbers, unfinished, strays } = list(disk)?;
@@ -152,8 +152,8 @@ impl<D: Disk> Survey<D> {
             }
             let file = disk.open(&name).map_err(OpenError::io(name.as_str()))?;
             let bytes = read_whole(&file).map_err(OpenError::io(name.as_str()))?;
-            let end = story.read_segment(&bytes, Place { salt, segment: number }, &name)?;
-            check_former(&ends, number, end.records > 0)?;
+            let end = scan.read_segment(&bytes, Place { salt, segment: number }, &name)?;
+            check_previous(&ends, number, end.records > 0)?;
             ends.insert(number, end);
             segments.insert(number, (Some(Arc::new(file)), bytes.len() as u64));
             if let Some((old, _)) =
@@ -162,29 +162,29 @@ impl<D: Disk> Survey<D> {
                 *old = None;
             }
         }
-        Ok(Self { story, segments, ends, unfinished, strays })
+        Ok(Self { scan, segments, ends, unfinished, strays })
     }
 
     /// Returns whether there are no records.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        self.story.seq.is_none()
+        self.scan.seq.is_none()
     }
 
     /// Returns the first index on disk, or the next index if the log is empty.
     #[must_use]
     pub fn first_index(&self) -> Index {
-        self.story.blocks.first_index()
+        self.scan.blocks.first_index()
     }
 
     /// Describes the loss if the log is shorter than it is known to have been.
     pub(super) fn missing_tail(&self, identity: Identity) -> Option<String> {
-        let Some((last, at, length)) = self.story.last else {
+        let Some((last, at, length)) = self.scan.last else {
             return identity.begun.then(|| "the whole log is missing".into());
         };
         let proof = match self.missing_segment(identity) {
             Some(number) => format!("had reached {}", segment_name(number)),
-            None if self.story.seq < identity.last_record() => format!(
+            None if self.scan.seq < identity.last_record() => format!(
                 "continued after byte {} when the node last stopped (`raftq recover` can use the \
                  file as it is)",
                 at + length as u64
@@ -193,14 +193,14 @@ impl<D: Disk> Survey<D> {
         };
         Some(format!(
             "the end of the log is missing: it stops at entry {} in {}, but {proof}",
-            self.story.blocks.last_index(),
+            self.scan.blocks.last_index(),
             segment_name(last)
         ))
     }
 
     /// Returns a segment after the last record that is known to have had records.
     pub(super) fn missing_segment(&self, identity: Identity) -> Option<u64> {
-        let (last, ..) = self.story.last?;
+        let (last, ..) = self.scan.last?;
         // Earlier versions do not record the newest segment. A renamed file is evidence too,
         // because a segment is created only after its predecessor has a record.
         let renamed = self
@@ -218,7 +218,7 @@ impl<D: Disk> Survey<D> {
 
     /// Returns the log for reading without repair, with the term, vote and commit index.
     pub(super) fn into_readable(self, disk: &D) -> (Shared<D::File>, HardState, Index) {
-        let ScanState { blocks, payloads, hard, commit_index, .. } = self.story;
+        let ScanState { blocks, payloads, hard, commit_index, .. } = self.scan;
         (catalogue(disk, blocks, payloads, self.segments), hard, commit_index)
     }
 
@@ -236,7 +236,7 @@ impl<D: Disk> Survey<D> {
             disk.remove(name).map_err(OpenError::io(name.as_str()))?;
         }
         let first = self.segments.first_key_value().map(|(number, _)| (*number, 0, 0));
-        let (number, from, length) = match self.story.last.or(first) {
+        let (number, from, length) = match self.scan.last.or(first) {
             Some(last) => last,
             None => {
                 let file = make_segment(disk, 0, options.segment_bytes, Pace::Full, None)
@@ -252,8 +252,8 @@ impl<D: Disk> Survey<D> {
             .ok_or_else(|| OpenError::Contradiction(format!("{} is gone", segment_name(number))))?;
         self.seal_last_record(file.as_ref(), number, from, length)?;
         disk.sync_dir().map_err(OpenError::io("the data directory"))?;
-        let Self { story, segments, .. } = self;
-        let shared = catalogue(disk, story.blocks.clone(), story.payloads, segments);
+        let Self { scan, segments, .. } = self;
+        let shared = catalogue(disk, scan.blocks.clone(), scan.payloads, segments);
         let log = Log {
             disk: disk.clone(),
             salt,
@@ -262,24 +262,24 @@ impl<D: Disk> Survey<D> {
             number,
             file,
             bytes,
-            at: from + length as u64,
-            seq: story.seq.unwrap_or(0),
-            last_at: from,
-            hard: story.hard,
-            commit_index: story.commit_index,
+            offset: from + length as u64,
+            seq: scan.seq.unwrap_or(0),
+            last_offset: from,
+            hard: scan.hard,
+            commit_index: scan.commit_index,
             builder: RecordBuilder::default(),
             large: Vec::new(),
             parked: Vec::new(),
             retired: None,
         };
-        let tail = tail(&log, &story.blocks)?;
+        let tail = read_tail(&log, &scan.blocks)?;
         Ok(Recovery {
             log,
             spare,
-            hard_state: story.hard,
+            hard_state: scan.hard,
             tail,
-            configurations: story.configurations,
-            commit_index: story.commit_index,
+            configurations: scan.configurations,
+            commit_index: scan.commit_index,
         })
     }
 
@@ -378,7 +378,7 @@ pub(crate) fn stray_warning(name: &str) -> String {
 
 /// Checks the previous segment against two invariants. A segment is created only after its
 /// predecessor has a record. A segment is written to only after its predecessor has ended cleanly.
-fn check_former(
+fn check_previous(
     ends: &BTreeMap<u64, End>,
     number: u64,
     has_records: bool,
@@ -423,7 +423,7 @@ impl ScanState {
                 let what = format!("{what}; the next intact record begins at byte {}", at + behind);
                 return damaged(at, what);
             }
-            self.former = Some((name.into(), at));
+            self.previous = Some((name.into(), at));
             return Ok(End { at, records, is_torn: found.is_torn(at) });
         }
     }
@@ -441,7 +441,7 @@ impl ScanState {
             && record.seq != before + 1
         {
             let what = format!("record {} follows record {before}", record.seq);
-            return Err(match self.former.take().filter(|_| at == 0) {
+            return Err(match self.previous.take().filter(|_| at == 0) {
                 Some((file, end)) => OpenError::Damaged { file, offset: end as u64, what },
                 None => damaged(what),
             });
@@ -523,7 +523,7 @@ pub(super) fn read_whole<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
 }
 
 /// Reads the last entries, up to the window's limits on count and bytes.
-fn tail<D: Disk>(log: &Log<D>, blocks: &Blocks) -> Result<Vec<Entry>, OpenError> {
+fn read_tail<D: Disk>(log: &Log<D>, blocks: &Blocks) -> Result<Vec<Entry>, OpenError> {
     let last = blocks.last_index();
     let Some(from) = blocks.tail_from(TAIL_ENTRIES_MAX, TAIL_BYTES_MAX as u64) else {
         return Ok(Vec::new());
@@ -562,7 +562,7 @@ pub(super) fn move_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
     disk.make_dir(into)?;
     disk.sync_dir()?;
     for name in disk.list()? {
-        if MOVED.iter().any(|prefix| name.starts_with(prefix)) {
+        if MOVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             disk.rename(&name, &format!("{into}/{name}"))?;
         }
     }

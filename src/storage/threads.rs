@@ -282,7 +282,7 @@ pub fn open_on<D: Disk>(
         snapshots,
         stats,
     };
-    let life = ThreadGuard { lock: Arc::new(directory_lock), _hears: hears, events };
+    let life = ThreadGuard { lock: Arc::new(directory_lock), _alarm_callback: hears, events };
     let storage = start(parts, &life).map_err(OpenError::io("a disk thread"))?;
     Ok(Opened { storage, recovered })
 }
@@ -306,7 +306,7 @@ struct ThreadGuard {
     lock: Arc<Option<File>>,
     /// Alarms hold only weak references to this callback, so an open file cannot keep the channel
     /// open.
-    _hears: Arc<Hears>,
+    _alarm_callback: Arc<Hears>,
     events: Events,
 }
 
@@ -342,7 +342,7 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
         watch: None,
         check_at: now(),
         stats: Arc::clone(&parts.stats),
-        life: life.clone(),
+        guard: life.clone(),
         inline: None,
         blocked: None,
     };
@@ -562,7 +562,7 @@ struct LogThread<D: Disk> {
     snapshots: Sender<SnapshotTask>,
     tasks: channel::Receiver<LogTask<D>>,
     stats: Arc<Stats>,
-    life: ThreadGuard,
+    guard: ThreadGuard,
     watch: Option<Box<dyn Watch<D>>>,
     check_at: Instant,
     inline: Option<InlineHandler>,
@@ -573,7 +573,7 @@ struct LogThread<D: Disk> {
 impl<D: Disk> LogThread<D> {
     fn run(mut self) {
         if let Err(what) = self.serve() {
-            self.life.send_event(Event::Failed { what });
+            self.guard.send_event(Event::Failed { what });
         }
     }
 
@@ -632,7 +632,7 @@ impl<D: Disk> LogThread<D> {
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 Some(LogTask::Watch(watch)) => self.watch = Some(watch),
                 Some(LogTask::Check(done)) => {
-                    self.check_files(true).map_err(check_failed)?;
+                    self.check_files(true).map_err(check_error)?;
                     let _caller_is_gone = done.try_send(()).is_err();
                 }
                 Some(LogTask::RecordEnd(done)) => {
@@ -666,7 +666,7 @@ impl<D: Disk> LogThread<D> {
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        self.check_last_record().map_err(check_failed)?;
+        self.check_last_record().map_err(check_error)?;
         self.log.seal().map_err(|error| format!("the log cannot be sealed: {error}"))?;
         while self.watch.is_some() {
             match self.tasks.recv_timeout(self.check_at.saturating_duration_since(now())) {
@@ -678,12 +678,12 @@ impl<D: Disk> LogThread<D> {
     }
 
     fn check_if_due(&mut self) -> Result<(), String> {
-        if now() < self.check_at { Ok(()) } else { self.check_files(false).map_err(check_failed) }
+        if now() < self.check_at { Ok(()) } else { self.check_files(false).map_err(check_error) }
     }
 
     fn check_files(&mut self, is_complete: bool) -> io::Result<()> {
-        let Self { watch: Some(watch), log, background, life, .. } = self else { return Ok(()) };
-        watch.check(Watched { log, background, lock: Option::as_ref(&life.lock), is_complete })?;
+        let Self { watch: Some(watch), log, background, guard, .. } = self else { return Ok(()) };
+        watch.check(Watched { log, background, lock: Option::as_ref(&guard.lock), is_complete })?;
         self.check_at = now() + CHECK_INTERVAL;
         Ok(())
     }
@@ -694,8 +694,8 @@ impl<D: Disk> LogThread<D> {
         if !is_idle || self.snapshots.try_send(removal).is_err() {
             log::debug!("the removal of old snapshots is postponed");
         }
-        self.background.forget_failure();
-        self.life.send_event(Event::Released { first_index: self.log.first_index() });
+        self.background.clear_failure();
+        self.guard.send_event(Event::Released { first_index: self.log.first_index() });
     }
 
     /// Releases one file. Returns whether more may be ready for release.
@@ -744,7 +744,7 @@ impl<D: Disk> LogThread<D> {
         self.stats.sync_micros.fetch_add(micros, Ordering::Relaxed);
         self.stats.written_bytes.fetch_add(cost.bytes, Ordering::Relaxed);
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
-        self.background.appended(cost.bytes, self.log.filled());
+        self.background.record_append(cost.bytes, self.log.filled());
         self.background.prepare(self.log.segment() + 1, self.log.parked());
         let persisted = Event::Persisted { seq: batch.seq, sync: cost.sync };
         let left = match &self.inline {
@@ -752,13 +752,13 @@ impl<D: Disk> LogThread<D> {
             None => Some(persisted),
         };
         if let Some(persisted) = left {
-            self.life.send_event(persisted);
+            self.guard.send_event(persisted);
         }
         Ok(())
     }
 }
 
-fn check_failed(error: io::Error) -> String {
+fn check_error(error: io::Error) -> String {
     format!("the data files cannot be checked or restored: {error}")
 }
 
@@ -799,7 +799,7 @@ pub(crate) fn lower_priority() {
 }
 
 /// Low-priority threads, for the backups and snapshot installations of a running node.
-pub(crate) static BACKGROUND: Pool = Pool::starting_with("background", |name, serve| {
+pub(crate) static BACKGROUND: Pool = Pool::with_spawner("background", |name, serve| {
     let run = move || {
         lower_priority();
         serve();

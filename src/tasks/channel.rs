@@ -51,18 +51,18 @@ impl<T> Sender<T> {
 
 impl<T> Receiver<T> {
     pub(crate) fn recv(&self) -> Result<T, RecvError> {
-        self.counted(self.channel.recv())
+        self.count_received(self.channel.recv())
     }
 
     pub(crate) fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        self.counted(self.channel.recv_timeout(timeout))
+        self.count_received(self.channel.recv_timeout(timeout))
     }
 
     pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
-        self.counted(self.channel.try_recv())
+        self.count_received(self.channel.try_recv())
     }
 
-    fn counted<E>(&self, received: Result<T, E>) -> Result<T, E> {
+    fn count_received<E>(&self, received: Result<T, E>) -> Result<T, E> {
         received.inspect(|_| _ = self.len.fetch_sub(1, Ordering::Relaxed))
     }
 }

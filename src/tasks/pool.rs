@@ -21,7 +21,7 @@ use futures::channel::oneshot;
 const THREADS_MAX: usize = 500;
 
 /// A thread that is not reserved exits after this long without work.
-const IDLE_MAX: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type AnyValue = Box<dyn Any + Send>;
 type Work = Box<dyn FnOnce() -> AnyValue + Send>;
@@ -51,13 +51,13 @@ struct State {
 
 impl Pool {
     pub(crate) const fn new(name: &'static str) -> Self {
-        Self::starting_with(name, |name, serve| {
+        Self::with_spawner(name, |name, serve| {
             thread::Builder::new().name(name.into()).spawn(serve).map(drop)
         })
     }
 
     /// Creates a pool whose threads are started by `start`.
-    pub(crate) const fn starting_with(name: &'static str, start: Start) -> Self {
+    pub(crate) const fn with_spawner(name: &'static str, start: Start) -> Self {
         let state = State {
             tasks: VecDeque::new(),
             threads: 0,
@@ -128,22 +128,22 @@ impl Pool {
                 self.name
             );
         }
-        stranded.into_iter().for_each(|task| perform(task, || ()));
+        stranded.into_iter().for_each(|task| run_task(task, || ()));
     }
 
     fn serve(&self, is_reserved: bool) {
-        while let Some(task) = self.next(is_reserved) {
-            perform(task, || self.lock().busy -= 1);
+        while let Some(task) = self.next_task(is_reserved) {
+            run_task(task, || self.lock().busy -= 1);
         }
     }
 
     /// Waits for a task. Returns `None` if the thread must exit.
-    fn next(&self, is_reserved: bool) -> Option<Task> {
+    fn next_task(&self, is_reserved: bool) -> Option<Task> {
         let is_idle = |state: &mut State| state.tasks.is_empty();
         let mut state = if is_reserved {
             self.queued.wait_while(self.lock(), is_idle).unwrap_or_else(PoisonError::into_inner)
         } else {
-            let waited = self.queued.wait_timeout_while(self.lock(), IDLE_MAX, is_idle);
+            let waited = self.queued.wait_timeout_while(self.lock(), IDLE_TIMEOUT, is_idle);
             waited.unwrap_or_else(PoisonError::into_inner).0
         };
         let task = state.tasks.pop_front();
@@ -160,7 +160,7 @@ impl Pool {
 }
 
 /// Calls `finished` before the caller sees the result, so that its next task needs no new thread.
-fn perform((work, sender): Task, finished: impl FnOnce()) {
+fn run_task((work, sender): Task, finished: impl FnOnce()) {
     let result = catch_unwind(AssertUnwindSafe(work));
     finished();
     let _handle_was_dropped = sender.send(result).is_err();
@@ -198,12 +198,11 @@ mod tests {
     #[test]
     fn reserved_thread_does_all_work_when_no_other_can_start() {
         static STARTS: AtomicUsize = AtomicUsize::new(0);
-        static POOL: Pool = Pool::starting_with("only", |name, serve| {
-            match STARTS.fetch_add(1, Ordering::SeqCst) {
+        static POOL: Pool =
+            Pool::with_spawner("only", |name, serve| match STARTS.fetch_add(1, Ordering::SeqCst) {
                 0 => thread::Builder::new().name(name.into()).spawn(serve).map(drop),
                 _ => Err(io::ErrorKind::WouldBlock.into()),
-            }
-        });
+            });
         POOL.reserve(1).unwrap();
         assert!(POOL.reserve(2).is_err());
         let gate = Arc::new(Barrier::new(2));
@@ -222,7 +221,7 @@ mod tests {
     #[test]
     fn caller_does_the_work_of_a_pool_without_threads() {
         static POOL: Pool =
-            Pool::starting_with("none", |_, _| Err(io::ErrorKind::WouldBlock.into()));
+            Pool::with_spawner("none", |_, _| Err(io::ErrorKind::WouldBlock.into()));
         assert_eq!(block_on(POOL.run(|| thread::current().id())), thread::current().id());
     }
 

@@ -16,7 +16,7 @@ use crate::types::{Millis, NodeId};
 const AUTHORITY_YEARS: i64 = 5;
 
 /// Lifetime of a node or client certificate.
-const OWN_YEARS: i64 = 1;
+const LEAF_YEARS: i64 = 1;
 
 /// A certificate and its private key, as PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ fn new_key() -> Result<KeyPair, String> {
 
 /// Returns certificate parameters. Validity starts yesterday, to allow for clock skew. It ends no
 /// later than `until` (Unix seconds).
-fn begin(
+fn base_params(
     names: Vec<String>,
     common: &str,
     now: Millis,
@@ -80,20 +80,25 @@ pub fn new_authority(now: Millis) -> Result<Pair, String> {
     let digest = Sha256::digest(key.public_key_raw());
     let suffix: String = digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     let name = format!("raftq cluster CA {suffix}");
-    let mut params = begin(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
+    let mut params = base_params(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key).map_err(|error| describe_error(&error))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-fn node(id: NodeId, host: &str, now: Millis, until: i64) -> Result<CertificateParams, String> {
+fn node_params(
+    id: NodeId,
+    host: &str,
+    now: Millis,
+    until: i64,
+) -> Result<CertificateParams, String> {
     let mut names = vec![node_name(id), "localhost".into(), "127.0.0.1".into(), "::1".into()];
     let host = host.trim_start_matches('[').trim_end_matches(']');
     if !names.iter().any(|name| name == host) {
         names.push(host.into());
     }
-    let mut params = begin(names, &format!("node {id}"), now, OWN_YEARS, until)?;
+    let mut params = base_params(names, &format!("node {id}"), now, LEAF_YEARS, until)?;
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(params)
@@ -131,12 +136,12 @@ impl Authority {
 
     /// Issues a certificate for the node at `host`.
     pub fn node(&self, id: NodeId, host: &str, now: Millis) -> Result<Pair, String> {
-        self.sign(&node(id, host, now, self.until)?)
+        self.sign(&node_params(id, host, now, self.until)?)
     }
 
     /// Issues a client certificate, which has admin rights.
     pub fn client(&self, name: &str, now: Millis) -> Result<Pair, String> {
-        let mut params = begin(vec![client_name(name)], name, now, OWN_YEARS, self.until)?;
+        let mut params = base_params(vec![client_name(name)], name, now, LEAF_YEARS, self.until)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(&params)
     }
@@ -153,7 +158,7 @@ impl Authority {
             .map_err(|error| describe_error(&error))?;
         // Only the request's public key is used.
         let certificate =
-            node(id, host, now, self.until)?.signed_by(&asked.public_key, &self.issuer);
+            node_params(id, host, now, self.until)?.signed_by(&asked.public_key, &self.issuer);
         Ok(certificate.map_err(|error| describe_error(&error))?.pem())
     }
 }

@@ -100,7 +100,7 @@ mod tests {
         Names::new(move |_| Ok((1..=count).map(addr).collect()))
     }
 
-    fn refused() -> io::Error {
+    fn refused_error() -> io::Error {
         io::ErrorKind::ConnectionRefused.into()
     }
 
@@ -111,7 +111,7 @@ mod tests {
             if (1..=deaf).any(|last| at == addr(last)) {
                 return pending().await;
             }
-            if at == addr(4) { Ok(at) } else { Err(refused()) }
+            if at == addr(4) { Ok(at) } else { Err(refused_error()) }
         };
         block_on(timeout(patience, reach(names, NAME, patience, attempt))).expect("no end")
     }
@@ -144,7 +144,7 @@ mod tests {
                 assert!(under_way.fetch_add(1, Ordering::SeqCst) < ATTEMPTS_MAX);
                 async_std::task::sleep(STAGGER * 2).await;
                 under_way.fetch_sub(1, Ordering::SeqCst);
-                if at == addr(4) { Ok(()) } else { Err(refused()) }
+                if at == addr(4) { Ok(()) } else { Err(refused_error()) }
             }
         };
         block_on(reach(&names, NAME, Duration::from_secs(20), attempt)).unwrap();

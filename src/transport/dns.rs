@@ -39,23 +39,23 @@ pub struct Names(Arc<Inner>);
 struct Inner {
     /// A lookup that panics changes no state, so a client stays usable after `catch_unwind`.
     look_up: AssertUnwindSafe<Box<LookUp>>,
-    known: Mutex<BTreeMap<String, Known>>,
+    cache: Mutex<BTreeMap<String, CacheEntry>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CacheEntry {
     /// Up to [`ADDRS_MAX`] addresses from the last successful lookup. The address that responded
     /// most recently is first. The address that failed most recently is last.
     addrs: Vec<SocketAddr>,
-    under_way: Option<Answer>,
+    in_flight: Option<Lookup>,
 }
 
 /// A shared future that completes after a lookup has updated the cache.
-type Answer = Shared<oneshot::Receiver<Result<(), Arc<str>>>>;
+type Lookup = Shared<oneshot::Receiver<Result<(), Arc<str>>>>;
 
 impl fmt::Debug for Names {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Names").field("known", &self.0.known).finish_non_exhaustive()
+        f.debug_struct("Names").field("known", &self.0.cache).finish_non_exhaustive()
     }
 }
 
@@ -73,31 +73,31 @@ impl Names {
     ) -> Self {
         Self(Arc::new(Inner {
             look_up: AssertUnwindSafe(Box::new(look_up)),
-            known: Mutex::default(),
+            cache: Mutex::default(),
         }))
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
+        self.0.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the cached addresses, which are empty until the first lookup finishes.
     #[must_use]
     pub fn addrs(&self, name: &str) -> Vec<SocketAddr> {
-        self.known().get(name).map(|known| known.addrs.clone()).unwrap_or_default()
+        self.cache().get(name).map(|known| known.addrs.clone()).unwrap_or_default()
     }
 
     /// Returns whether any lookup is running.
     #[must_use]
     pub fn are_looked_up(&self) -> bool {
-        self.known().values().any(|known| known.under_way.is_some())
+        self.cache().values().any(|known| known.in_flight.is_some())
     }
 
     /// Returns whether a name has a lookup running and no cached address.
     #[must_use]
     pub fn is_unanswered(&self, name: &str) -> bool {
-        let all = self.known();
-        all.get(name).is_some_and(|known| known.addrs.is_empty() && known.under_way.is_some())
+        let all = self.cache();
+        all.get(name).is_some_and(|known| known.addrs.is_empty() && known.in_flight.is_some())
     }
 
     /// Starts a lookup and returns the addresses to try, in order. If the lookup is slow or fails,
@@ -105,7 +105,7 @@ impl Names {
     /// lookup continues after a timeout, and later calls wait for that same lookup.
     pub async fn find(&self, name: &str, patience: Duration) -> io::Result<Vec<SocketAddr>> {
         let is_known = !self.addrs(name).is_empty();
-        let answer = self.ask(name)?;
+        let answer = self.start_lookup(name)?;
         let ended = timeout(if is_known { HEAD_START } else { patience }, answer).await;
         let addrs = self.addrs(name);
         if !addrs.is_empty() {
@@ -123,10 +123,10 @@ impl Names {
     }
 
     /// Starts a lookup, unless one is running for that name.
-    fn ask(&self, name: &str) -> io::Result<Answer> {
-        let mut all = self.known();
+    fn start_lookup(&self, name: &str) -> io::Result<Lookup> {
+        let mut all = self.cache();
         if !all.contains_key(name) && all.len() >= NAMES_MAX {
-            let idle = all.iter().find(|(_, known)| known.under_way.is_none());
+            let idle = all.iter().find(|(_, known)| known.in_flight.is_none());
             let idle = idle.map(|(name, _)| name.clone());
             let idle =
                 idle.ok_or_else(|| io::Error::other("too many names are being looked up"))?;
@@ -134,27 +134,27 @@ impl Names {
         }
         let known = all.entry(name.to_owned()).or_default();
         // A lookup removes its record when it finishes, unless it panics.
-        if let Some(answer) = known.under_way.as_ref().filter(|answer| answer.peek().is_none()) {
+        if let Some(answer) = known.in_flight.as_ref().filter(|answer| answer.peek().is_none()) {
             return Ok(answer.clone());
         }
         let (done, answer) = oneshot::channel();
         let answer = answer.shared();
-        known.under_way = Some(answer.clone());
+        known.in_flight = Some(answer.clone());
         drop(all);
         let (names, name) = (self.clone(), name.to_owned());
         tasks::LOOKUPS.run(move || {
             let found = (names.0.look_up)(&name);
-            let _nobody_waits = done.send(names.learn(&name, found)).is_err();
+            let _nobody_waits = done.send(names.store_result(&name, found)).is_err();
         });
         Ok(answer)
     }
 
     /// Stores a lookup's result. Known addresses keep their order. A failed lookup leaves the
     /// cached addresses unchanged.
-    fn learn(&self, name: &str, found: io::Result<Vec<SocketAddr>>) -> Result<(), Arc<str>> {
-        let mut all = self.known();
+    fn store_result(&self, name: &str, found: io::Result<Vec<SocketAddr>>) -> Result<(), Arc<str>> {
+        let mut all = self.cache();
         let Some(known) = all.get_mut(name) else { return Ok(()) };
-        known.under_way = None;
+        known.in_flight = None;
         let found = found.map_err(|error| Arc::from(error.to_string()))?;
         if found.is_empty() {
             return Err(Arc::from("the name has no address"));
@@ -170,17 +170,17 @@ impl Names {
 
     /// Moves an address that responded to the front.
     pub fn answered(&self, name: &str, addr: SocketAddr) {
-        self.sort(name, |known| *known != addr);
+        self.move_to_back(name, |known| *known != addr);
     }
 
     /// Moves an address that failed to the back.
     pub fn failed(&self, name: &str, addr: SocketAddr) {
-        self.sort(name, |known| *known == addr);
+        self.move_to_back(name, |known| *known == addr);
     }
 
     /// Moves the matching addresses to the back, with a stable sort.
-    fn sort(&self, name: &str, is_last: impl Fn(&SocketAddr) -> bool) {
-        if let Some(known) = self.known().get_mut(name) {
+    fn move_to_back(&self, name: &str, is_last: impl Fn(&SocketAddr) -> bool) {
+        if let Some(known) = self.cache().get_mut(name) {
             collections::sort_by_key(&mut known.addrs, is_last);
         }
     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     /// Returns a cache whose lookups block until the test sends their results.
-    fn played() -> (Names, mpsc::Sender<io::Result<Vec<SocketAddr>>>, Arc<AtomicUsize>) {
+    fn scripted_names() -> (Names, mpsc::Sender<io::Result<Vec<SocketAddr>>>, Arc<AtomicUsize>) {
         let (say, said) = mpsc::channel();
         let (said, begun) = (Mutex::new(said), Arc::new(AtomicUsize::new(0)));
         let count = Arc::clone(&begun);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     /// Waits until no lookup is running.
-    fn end(names: &Names) {
+    fn wait_for_lookups(names: &Names) {
         while names.are_looked_up() {
             std::thread::yield_now();
         }
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn silent_name_server_is_asked_once_and_waited_for_again() {
-        let (names, say, begun) = played();
+        let (names, say, begun) = scripted_names();
         for _ in 0..3 {
             let error = find(&names, Duration::from_millis(5)).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -237,22 +237,22 @@ mod tests {
 
     #[test]
     fn known_addresses_are_used_while_a_look_up_is_silent_and_after_it_failed() {
-        let (names, say, _) = played();
+        let (names, say, _) = scripted_names();
         say.send(Ok(vec![addr(1), addr(2)])).unwrap();
         assert_eq!(find(&names, LONG).unwrap(), [addr(1), addr(2)]);
         assert_eq!(find(&names, LONG).unwrap(), [addr(1), addr(2)], "the server is silent");
         say.send(Err(io::Error::other("no such name"))).unwrap();
-        end(&names);
+        wait_for_lookups(&names);
         assert_eq!(names.addrs("n1:7101"), [addr(1), addr(2)]);
         say.send(Ok(vec![addr(3), addr(2)])).unwrap();
         assert_eq!(find(&names, LONG).map(|found| found.len()).unwrap(), 2);
-        end(&names);
+        wait_for_lookups(&names);
         assert_eq!(names.addrs("n1:7101"), [addr(2), addr(3)], "what is told no more is forgotten");
     }
 
     #[test]
     fn lookup_failure_has_a_reason() {
-        let (names, say, _) = played();
+        let (names, say, _) = scripted_names();
         say.send(Err(io::Error::other("no such name"))).unwrap();
         assert_eq!(find(&names, LONG).unwrap_err().to_string(), "no such name");
         say.send(Ok(Vec::new())).unwrap();
@@ -261,14 +261,14 @@ mod tests {
 
     #[test]
     fn no_more_names_are_looked_up_at_once_than_are_remembered() {
-        let (names, say, _) = played();
+        let (names, say, _) = scripted_names();
         for number in 0..NAMES_MAX {
-            drop(names.ask(&format!("n{number}:1")).unwrap());
+            drop(names.start_lookup(&format!("n{number}:1")).unwrap());
         }
-        assert!(names.ask("n1:1").is_ok() && names.ask("another:1").is_err());
+        assert!(names.start_lookup("n1:1").is_ok() && names.start_lookup("another:1").is_err());
         drop(say);
-        end(&names);
-        assert!(names.ask("another:1").is_ok(), "it takes the place of one that is known");
-        assert_eq!(names.known().len(), NAMES_MAX);
+        wait_for_lookups(&names);
+        assert!(names.start_lookup("another:1").is_ok(), "it takes the place of one that is known");
+        assert_eq!(names.cache().len(), NAMES_MAX);
     }
 }

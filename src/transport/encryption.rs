@@ -29,66 +29,66 @@ use crate::transport::plaintext::{Duplex, OrPlain};
 use crate::types::NodeId;
 
 /// The suffix that follows a node's id in its certificate.
-const NODE: &str = ".node.raftq";
+const NODE_SUFFIX: &str = ".node.raftq";
 
 /// The suffix that follows a client's name in its certificate.
-const CLIENT: &str = ".client.raftq";
+const CLIENT_SUFFIX: &str = ".client.raftq";
 
 /// Returns the DNS name in a node's certificate.
 #[must_use]
 pub fn node_name(node: NodeId) -> String {
-    format!("{node}{NODE}")
+    format!("{node}{NODE_SUFFIX}")
 }
 
 /// Returns the DNS name in a client's certificate.
 #[must_use]
 pub fn client_name(name: &str) -> String {
-    format!("{name}{CLIENT}")
+    format!("{name}{CLIENT_SUFFIX}")
 }
 
 /// The inverse of `node_name`.
 #[must_use]
 pub fn node_in(name: &str) -> Option<NodeId> {
-    name.strip_suffix(NODE)?.parse().ok().map(NodeId)
+    name.strip_suffix(NODE_SUFFIX)?.parse().ok().map(NodeId)
 }
 
 /// The inverse of `client_name`.
 #[must_use]
 pub fn client_in(name: &str) -> Option<&str> {
-    name.strip_suffix(CLIENT)
+    name.strip_suffix(CLIENT_SUFFIX)
 }
 
 /// A TLS session, which a reader and a writer share through a lock.
 pub struct Session {
     state: Mutex<State>,
-    proven: Vec<String>,
+    verified_names: Vec<String>,
 }
 
 struct State {
     stream: TlsStream<TcpStream>,
     /// A peeked byte.
-    ahead: Option<u8>,
+    peeked: Option<u8>,
 }
 
 impl std::fmt::Debug for Session {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Session").field("proven", &self.proven).finish_non_exhaustive()
+        f.debug_struct("Session").field("proven", &self.verified_names).finish_non_exhaustive()
     }
 }
 
 impl Session {
     fn new(stream: TlsStream<TcpStream>) -> Self {
         let certificates = stream.get_ref().1.peer_certificates();
-        let proven = certificates.and_then(<[_]>::first).map(names).unwrap_or_default();
-        Self { state: Mutex::new(State { stream, ahead: None }), proven }
+        let verified_names = certificates.and_then(<[_]>::first).map(dns_names).unwrap_or_default();
+        Self { state: Mutex::new(State { stream, peeked: None }), verified_names }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::transport) fn proven(&self) -> &[String] {
-        &self.proven
+    pub(in crate::transport) fn verified_names(&self) -> &[String] {
+        &self.verified_names
     }
 
     /// Returns the other end's certificate chain, starting with the leaf.
@@ -104,7 +104,7 @@ impl Session {
     }
 
     pub(in crate::transport) fn put_back(&self, byte: Option<u8>) {
-        self.state().ahead = byte;
+        self.state().peeked = byte;
     }
 
     pub(in crate::transport) fn poll_read(
@@ -113,9 +113,9 @@ impl Session {
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.state();
-        if let (Some(byte), Some(first)) = (state.ahead, into.first_mut()) {
+        if let (Some(byte), Some(first)) = (state.peeked, into.first_mut()) {
             *first = byte;
-            state.ahead = None;
+            state.peeked = None;
             return Poll::Ready(Ok(1));
         }
         Pin::new(&mut state.stream).poll_read(cx, into)
@@ -139,7 +139,7 @@ impl Session {
 }
 
 /// Returns the DNS names in a certificate.
-pub(in crate::transport) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(in crate::transport) fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
     #[expect(clippy::wildcard_enum_match_arm, reason = "there are nine kinds of other names")]
@@ -160,7 +160,7 @@ pub fn first_certificate(pem: &[u8]) -> Option<Vec<u8>> {
 #[must_use]
 pub fn node_of(pem: &[u8]) -> Option<NodeId> {
     let first = CertificateDer::from(first_certificate(pem)?);
-    names(&first).iter().find_map(|name| node_in(name))
+    dns_names(&first).iter().find_map(|name| node_in(name))
 }
 
 /// Returns the earliest expiry of the certificates in a PEM file, in Unix seconds.
@@ -183,7 +183,7 @@ pub(in crate::transport) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-pub(in crate::transport) fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
+pub(in crate::transport) fn root_store(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     for certificate in pem::certificates(pem)? {
         roots.add(certificate).map_err(|error| error.to_string())?;
@@ -194,7 +194,7 @@ pub(in crate::transport) fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, 
 /// A certificate chain and its private key.
 type OwnCertificate = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn own(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
+fn own_certificate(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
     let chain = pem::certificates(certificate).map_err(|why| format!("the certificate: {why}"))?;
     let key = pem::private_key(key).map_err(|why| format!("the key: {why}"))?;
     Ok((chain, key))
@@ -229,32 +229,36 @@ impl Connector {
     /// Creates a connector that trusts the CAs in `ca`. `shown` is the client's certificate and
     /// private key. All inputs are PEM.
     pub fn new(ca: &[u8], shown: Option<(&[u8], &[u8])>) -> Result<Self, String> {
-        let roots = authority(ca).map_err(|why| format!("the CA file: {why}"))?;
-        let config = client_builder(TrustedIssuers::Authority(verifier_of(roots, &provider())?))?;
+        let roots = root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
+        let config =
+            client_builder(TrustedIssuers::Authority(server_verifier(roots, &provider())?))?;
         let config = match shown {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let (chain, key) = own(certificate, key)?;
+                let (chain, key) = own_certificate(certificate, key)?;
                 config.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?
             }
         };
-        Ok(Self::of(config, OrPlain::Here))
+        Ok(Self::from_config(config, OrPlain::Here))
     }
 
     /// Trusts the CA with this SHA-256 hash. The peer must include that CA in its chain.
     pub fn pinned(authority: &[u8]) -> Result<Self, String> {
         let config = client_builder(TrustedIssuers::Hash(authority.to_vec()))?;
-        Ok(Self::of(config.with_no_client_auth(), OrPlain::Never))
+        Ok(Self::from_config(config.with_no_client_auth(), OrPlain::Never))
     }
 
     /// Accepts any certificate. Use this connector only to read a certificate's dates, and never to
     /// send data.
     #[cfg(feature = "server")]
     pub(in crate::transport) fn unverified() -> Result<Self, String> {
-        Ok(Self::of(client_builder(TrustedIssuers::Anybody)?.with_no_client_auth(), OrPlain::Never))
+        Ok(Self::from_config(
+            client_builder(TrustedIssuers::Any)?.with_no_client_auth(),
+            OrPlain::Never,
+        ))
     }
 
-    fn of(config: ClientConfig, or_plain: OrPlain) -> Self {
+    fn from_config(config: ClientConfig, or_plain: OrPlain) -> Self {
         Self { config: Arc::new(RwLock::new(Arc::new(config))), or_plain }
     }
 
@@ -283,7 +287,7 @@ impl Connector {
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Session> {
         let connector = TlsConnector::from(self.config());
         let session = connector.connect(server_name(host)?, socket).await;
-        Ok(Session::new(session.map_err(explained)?.into()))
+        Ok(Session::new(session.map_err(with_advice)?.into()))
     }
 
     /// The blocking version of [`Self::connect`].
@@ -292,7 +296,7 @@ impl Connector {
         let mut session = session.map_err(io::Error::other)?;
         let mut socket = socket;
         while session.is_handshaking() {
-            session.complete_io(&mut socket).map_err(explained)?;
+            session.complete_io(&mut socket).map_err(with_advice)?;
         }
         Ok(Box::new(StreamOwned::new(session, socket)))
     }
@@ -312,12 +316,12 @@ impl Acceptor {
     /// Presents a certificate and verifies clients against `ca`. A client certificate is optional.
     pub fn new(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, String> {
         let provider = provider();
-        let roots = authority(ca).map_err(|why| format!("the CA file: {why}"))?;
+        let roots = root_store(ca).map_err(|why| format!("the CA file: {why}"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
             .map_err(|error| error.to_string())?;
-        let (chain, key) = own(certificate, key)?;
+        let (chain, key) = own_certificate(certificate, key)?;
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -359,7 +363,7 @@ pub(crate) fn tls_failure(error: &io::Error) -> Option<String> {
 }
 
 /// Rewords the errors that an operator can fix: dates and trust.
-fn explained(error: io::Error) -> io::Error {
+fn with_advice(error: io::Error) -> io::Error {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer,
         UnsupportedSignatureAlgorithmForPublicKeyContext as OtherKeyType,
@@ -394,7 +398,7 @@ enum TrustedIssuers {
     Hash(Vec<u8>),
     /// See [`Connector::unverified`].
     #[cfg(feature = "server")]
-    Anybody,
+    Any,
 }
 
 /// Accepts a node's certificate at any address. Any other certificate must match the host name.
@@ -416,7 +420,7 @@ impl ServerCertVerifier for Verifier {
         let (verifier, between) = match &self.trusted {
             TrustedIssuers::Authority(verifier) => (Arc::clone(verifier), between),
             #[cfg(feature = "server")]
-            TrustedIssuers::Anybody => return Ok(ServerCertVerified::assertion()),
+            TrustedIssuers::Any => return Ok(ServerCertVerified::assertion()),
             TrustedIssuers::Hash(hash) => {
                 let is_it = |shown: &&CertificateDer<'_>| Sha256::digest(shown).as_slice() == hash;
                 let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
@@ -424,7 +428,8 @@ impl ServerCertVerifier for Verifier {
                 let mut roots = RootCertStore::empty();
                 roots.add(authority.clone().into_owned())?;
                 (
-                    verifier_of(Arc::new(roots), &self.provider).map_err(rustls::Error::General)?,
+                    server_verifier(Arc::new(roots), &self.provider)
+                        .map_err(rustls::Error::General)?,
                     &[][..],
                 )
             }
@@ -436,7 +441,7 @@ impl ServerCertVerifier for Verifier {
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
             ))
         );
-        let node = names(certificate).into_iter().find(|name| node_in(name).is_some());
+        let node = dns_names(certificate).into_iter().find(|name| node_in(name).is_some());
         match node.and_then(|name| ServerName::try_from(name).ok()).filter(|_| is_other_host) {
             Some(node) => verifier.verify_server_cert(certificate, between, &node, ocsp, now),
             None => verified,
@@ -468,7 +473,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-pub(in crate::transport) fn verifier_of(
+pub(in crate::transport) fn server_verifier(
     roots: Arc<RootCertStore>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<WebPkiServerVerifier>, String> {

@@ -41,7 +41,7 @@ impl Validity {
 }
 
 /// Formats seconds since 1970 as in RFC 3339.
-pub(crate) fn timestamp(seconds: i64) -> String {
+pub(crate) fn format_timestamp(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |at| at.to_string())
 }
 
@@ -81,17 +81,19 @@ impl Expiry {
 }
 
 fn warning(validity: Validity, now: Millis, what: &str, remedy: &str) -> Option<Warning> {
-    let (state, at) = (validity.state(now), timestamp(validity.not_after));
+    let (state, at) = (validity.state(now), format_timestamp(validity.not_after));
     let when = match state {
         State::Valid => return None,
-        State::Expiring => format!("expires in {}, at {at}", span(validity.seconds_left(now))),
+        State::Expiring => {
+            format!("expires in {}, at {at}", format_span(validity.seconds_left(now)))
+        }
         State::Expired => format!("has expired, at {at}"),
     };
     Some(Warning { state, text: format!("the {what} {when}: {remedy} (see raftq cert --help)") })
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice.
-fn span(seconds: i64) -> String {
+fn format_span(seconds: i64) -> String {
     let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
     match units.into_iter().find(|(unit, _)| seconds >= 2 * unit) {
         Some((unit, name)) => format!("{} {name}", seconds / unit),

@@ -23,7 +23,7 @@ pub(crate) struct Proof {
 }
 
 #[cfg(target_os = "linux")]
-fn name(client: SocketAddr, node: SocketAddr) -> String {
+fn socket_name(client: SocketAddr, node: SocketAddr) -> String {
     let end = |addr: SocketAddr| format!("{}/{}", addr.ip().to_canonical(), addr.port());
     format!("raftq/{}/{}", end(client), end(node))
 }
@@ -39,7 +39,7 @@ pub(crate) fn prove(client: SocketAddr, node: SocketAddr) -> Option<Proof> {
     if !ip.is_loopback() && ip != client.ip().to_canonical() {
         return None;
     }
-    net::SocketAddr::from_abstract_name(name(client, node))
+    net::SocketAddr::from_abstract_name(socket_name(client, node))
         .and_then(|addr| net::UnixListener::bind_addr(&addr))
         .inspect_err(|error| log::debug!("no local authentication for {node}: {error}"))
         .ok()
@@ -54,13 +54,13 @@ pub(crate) fn prove(_client: SocketAddr, _node: SocketAddr) -> Option<Proof> {
 
 /// Returns the uid that vouches for the connection from `client` to `node`. Never blocks.
 #[cfg(feature = "server")]
-pub(crate) fn prover(client: SocketAddr, node: SocketAddr) -> Option<u32> {
+pub(crate) fn proven_uid(client: SocketAddr, node: SocketAddr) -> Option<u32> {
     use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, sockopt};
 
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     let socket = socket.ok()?;
-    let addr = SocketAddrUnix::new_abstract_name(name(client, node).as_bytes()).ok()?;
+    let addr = SocketAddrUnix::new_abstract_name(socket_name(client, node).as_bytes()).ok()?;
     rustix::net::connect(&socket, &addr).ok()?;
     Some(sockopt::socket_peercred(&socket).ok()?.uid.as_raw())
 }
@@ -78,10 +78,10 @@ mod tests {
         let streams = [(); 2].map(|()| TcpStream::connect(node).unwrap());
         let [client, relay] = streams.each_ref().map(|stream| stream.local_addr().unwrap());
         let proof = prove(client, node).unwrap();
-        assert_eq!(prover(client, node), Some(rustix::process::geteuid().as_raw()));
-        assert_eq!(prover(relay, node), None);
+        assert_eq!(proven_uid(client, node), Some(rustix::process::geteuid().as_raw()));
+        assert_eq!(proven_uid(relay, node), None);
         drop(proof);
-        assert_eq!(prover(client, node), None);
+        assert_eq!(proven_uid(client, node), None);
     }
 
     #[test]

@@ -17,7 +17,7 @@ const MISSING: &str = "this raftq was built without the `tls` feature";
 pub enum Session {}
 
 impl Session {
-    pub(in crate::transport) fn proven(&self) -> &[String] {
+    pub(in crate::transport) fn verified_names(&self) -> &[String] {
         match *self {}
     }
 
@@ -137,7 +137,7 @@ impl CaBundle {
         match *self {}
     }
 
-    pub(crate) fn complete(&self, _pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
+    pub(crate) fn complete_chain(&self, _pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
         match *self {}
     }
 }

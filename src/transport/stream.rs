@@ -72,7 +72,7 @@ impl Stream {
     /// plaintext.
     #[must_use]
     pub fn proven(&self) -> Option<&[String]> {
-        self.tls.as_ref().map(|tls| tls.proven())
+        self.tls.as_ref().map(|tls| tls.verified_names())
     }
 
     /// Returns the TLS session, or `None` if the connection is plain text.

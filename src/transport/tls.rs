@@ -15,4 +15,6 @@ pub(crate) use crate::transport::encryption::tls_failure;
 #[cfg(all(feature = "server", not(feature = "tls")))]
 pub(crate) use crate::transport::no_encryption::{CaBundle, inspect, tls_failure};
 #[cfg(all(feature = "server", feature = "tls"))]
-pub(crate) use crate::transport::verification::{CaBundle, client_of, inspect, split_certificates};
+pub(crate) use crate::transport::verification::{
+    CaBundle, client_name_in, inspect, split_certificates,
+};

@@ -14,9 +14,9 @@ use rustls::{CertificateError, Error};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use crate::transport::encryption::{
-    Connector, Session, authority, client_in, names, node_in, provider, verifier_of,
+    Connector, Session, client_in, dns_names, node_in, provider, root_store, server_verifier,
 };
-use crate::transport::expiry::{Expiry, Validity, timestamp};
+use crate::transport::expiry::{Expiry, Validity, format_timestamp};
 use crate::transport::pem::certificates;
 
 /// Maximum number of issuers above a certificate; webpki accepts six intermediates and a root.
@@ -35,8 +35,8 @@ pub(crate) struct CaBundle {
 
 impl CaBundle {
     pub(crate) fn new(pem: &[u8]) -> Result<Self, String> {
-        let (roots, provider) = (authority(pem)?, provider());
-        let servers = verifier_of(Arc::clone(&roots), &provider)?;
+        let (roots, provider) = (root_store(pem)?, provider());
+        let servers = server_verifier(Arc::clone(&roots), &provider)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         let clients = clients.map_err(|error| error.to_string())?;
         Ok(Self { certificates: certificates(pem)?, servers, clients })
@@ -65,7 +65,7 @@ impl CaBundle {
 
     fn verify_as_server(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let (leaf, issuers) = chain.split_first().ok_or("it contains no certificate")?;
-        let name = names(leaf).into_iter().find(|name| node_in(name).is_some());
+        let name = dns_names(leaf).into_iter().find(|name| node_in(name).is_some());
         let name = name.and_then(|name| ServerName::try_from(name).ok());
         let name = name.ok_or("it has no subject alternative name N.node.raftq")?;
         let verified = self.servers.verify_server_cert(leaf, issuers, &name, &[], UnixTime::now());
@@ -82,7 +82,7 @@ impl CaBundle {
     ///
     /// A node always presents its CA, for two reasons. A ticket holder knows only the CA's hash,
     /// and `cluster status` reads the CA's expiry from the handshake.
-    pub(crate) fn complete(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
+    pub(crate) fn complete_chain(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
         let chain = certificates(pem)?;
         let leaf = chain.first().ok_or("it contains no certificate")?;
         let issuers = issuers(leaf, &chain, &self.certificates);
@@ -100,8 +100,8 @@ pub(crate) fn split_certificates(pem: &[u8]) -> Result<Vec<String>, String> {
 }
 
 /// Returns the client name in the first certificate of a file.
-pub(crate) fn client_of(pem: &[u8]) -> Option<String> {
-    names(certificates(pem).ok()?.first()?)
+pub(crate) fn client_name_in(pem: &[u8]) -> Option<String> {
+    dns_names(certificates(pem).ok()?.first()?)
         .iter()
         .find_map(|name| client_in(name).map(str::to_owned))
 }
@@ -118,7 +118,7 @@ fn to_pem(der: &[u8]) -> String {
 /// Explains a verification error. The text omits the current time, so that a retry produces the
 /// same message.
 fn describe(error: &Error, usage: &str) -> String {
-    let at = |time: &UnixTime| timestamp(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
+    let at = |time: &UnixTime| format_timestamp(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
     let Error::InvalidCertificate(fault) = error else { return error.to_string() };
     #[expect(clippy::wildcard_enum_match_arm, reason = "rustls describes the rare errors")]
     match fault {

@@ -14,11 +14,11 @@ use crate::wire::health::Health;
 use crate::wire::message::{ClusterStatus, Refusal, Request};
 
 /// How long a cached status is used.
-const FRESH: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// How long to wait for the leader before using this node's view. The timeout is short because a
 /// user is waiting.
-const STATUS_WAIT: Duration = Duration::from_millis(800);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The last status with its findings, and when it was fetched.
 #[derive(Debug, Default)]
@@ -35,20 +35,20 @@ impl Cluster {
     pub(super) async fn health(&self, client: &Client, ctx: &Ctx) -> Result<Health, Refusal> {
         let mut last = self.0.lock().await;
         if let Some((at, health)) = &*last
-            && clock::monotonic().saturating_sub(*at) < FRESH
+            && clock::monotonic().saturating_sub(*at) < CACHE_TTL
         {
             return Ok(health.clone());
         }
         let asked =
-            client.call(Request::GetHealth { local: false }, CallOptions::timeout(STATUS_WAIT));
-        let reply = match timeout(STATUS_WAIT, asked).await {
+            client.call(Request::GetHealth { local: false }, CallOptions::timeout(STATUS_TIMEOUT));
+        let reply = match timeout(STATUS_TIMEOUT, asked).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => {
                 let own = Request::GetHealth { local: true };
                 replica_queries::reply(ctx, own, Duration::ZERO).await?
             }
         };
-        let health = Health::of_reply(reply).ok_or_else(misplaced)?;
+        let health = Health::from_reply(reply).ok_or_else(misplaced)?;
         *last = Some((clock::monotonic(), health.clone()));
         Ok(health)
     }

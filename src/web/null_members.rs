@@ -2,7 +2,7 @@
 
 /// Replaces each member whose value is `null` with spaces, so that errors keep their positions.
 /// `json` must be valid.
-pub(super) fn blanked(json: &[u8]) -> Vec<u8> {
+pub(super) fn blank_null_members(json: &[u8]) -> Vec<u8> {
     let (mut blanked, mut rest) = (json.to_vec(), json);
     // The comma after the previous member that was kept.
     let mut comma = None;
@@ -13,11 +13,12 @@ pub(super) fn blanked(json: &[u8]) -> Vec<u8> {
             b'{' => comma = None,
             b',' => comma = Some(start),
             b'"' => {
-                rest = behind_string(rest);
-                let Some(behind) = strip(rest, b":").and_then(|it| strip(it, b"null")) else {
+                rest = skip_string(rest);
+                let Some(behind) = strip_token(rest, b":").and_then(|it| strip_token(it, b"null"))
+                else {
                     continue;
                 };
-                let next_member = strip(behind, b",");
+                let next_member = strip_token(behind, b",");
                 let from = comma.filter(|_| next_member.is_none()).unwrap_or(start);
                 rest = next_member.unwrap_or(behind);
                 let member = blanked.get_mut(from..json.len() - rest.len()).unwrap_or_default();
@@ -29,12 +30,12 @@ pub(super) fn blanked(json: &[u8]) -> Vec<u8> {
     blanked
 }
 
-fn strip<'a>(json: &'a [u8], token: &[u8]) -> Option<&'a [u8]> {
+fn strip_token<'a>(json: &'a [u8], token: &[u8]) -> Option<&'a [u8]> {
     json.trim_ascii_start().strip_prefix(token)
 }
 
 /// Skips a string whose opening quote has been read.
-fn behind_string(mut json: &[u8]) -> &[u8] {
+fn skip_string(mut json: &[u8]) -> &[u8] {
     loop {
         json = match json {
             [] => return json,
@@ -59,7 +60,7 @@ mod tests {
             (r#"{"a":["x",null],"b\"":null}"#, json!({"a": ["x", null]})),
             (r#"{"a":"{\"b\":null}\\","c":null}"#, json!({"a": "{\"b\":null}\\"})),
         ] {
-            let blanked = blanked(text.as_bytes());
+            let blanked = blank_null_members(text.as_bytes());
             assert_eq!(serde_json::from_slice::<Value>(&blanked).unwrap(), expected, "{text}");
             assert_eq!(blanked.len(), text.len());
         }

@@ -30,7 +30,7 @@ impl Hosts {
         addresses: impl IntoIterator<Item = &'a str>,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Self {
-        let names = addresses.into_iter().map(host_of).chain(names).map(plain);
+        let names = addresses.into_iter().map(host_of).chain(names).map(normalize_host);
         Self { names: names.collect() }
     }
 
@@ -38,7 +38,7 @@ impl Hosts {
     /// safe, because DNS rebinding needs a name.
     #[must_use]
     pub fn has(&self, host: &str) -> bool {
-        let host = plain(host_of(host));
+        let host = normalize_host(host_of(host));
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(&host);
         bare.parse::<std::net::IpAddr>().is_ok()
             || host == "localhost"
@@ -54,7 +54,7 @@ fn host_of(address: &str) -> &str {
     }
 }
 
-fn plain(host: &str) -> String {
+fn normalize_host(host: &str) -> String {
     host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
 }
 
@@ -117,7 +117,7 @@ mod tests {
     const OWN: &str = "127.0.0.1:7101";
 
     /// Checks a request with these `Name: value` headers, and returns the status of a rejection.
-    fn denied(method: &Method, headers: &[&str]) -> Option<u16> {
+    fn rejection_status(method: &Method, headers: &[&str]) -> Option<u16> {
         let pairs = headers.iter().map(|line| line.split_once(": ").unwrap());
         let pairs = pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let headers: HeaderMap = pairs.collect::<Vec<(HeaderName, _)>>().into_iter().collect();
@@ -132,10 +132,18 @@ mod tests {
         methods.extend([Method::DELETE, Method::PATCH, Method::OPTIONS]);
         for method in &methods {
             for host in [OWN, "127.0.0.1", "[::1]:7101", "10.0.0.7:80", "localhost:7101"] {
-                assert_eq!(denied(method, &[&format!("Host: {host}")]), None, "{method} {host}");
+                assert_eq!(
+                    rejection_status(method, &[&format!("Host: {host}")]),
+                    None,
+                    "{method} {host}"
+                );
             }
             for host in ["QUEUE-A.internal:1", "jobs.example", "jobs.example.:443", "LOCALHOST"] {
-                assert_eq!(denied(method, &[&format!("Host: {host}")]), None, "{method} {host}");
+                assert_eq!(
+                    rejection_status(method, &[&format!("Host: {host}")]),
+                    None,
+                    "{method} {host}"
+                );
             }
             for host in [
                 "evil.example:7101",
@@ -147,7 +155,7 @@ mod tests {
                 "1.2.3",
             ] {
                 assert_eq!(
-                    denied(method, &[&format!("Host: {host}")]),
+                    rejection_status(method, &[&format!("Host: {host}")]),
                     Some(421),
                     "{method} {host}"
                 );
@@ -174,10 +182,10 @@ mod tests {
         ] {
             let headers: Vec<&str> = headers.into_iter().chain([&*host]).collect();
             for method in [Method::GET, Method::HEAD] {
-                assert_eq!(denied(&method, &headers), read, "{method} {headers:?}");
+                assert_eq!(rejection_status(&method, &headers), read, "{method} {headers:?}");
             }
             for method in [Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
-                assert_eq!(denied(&method, &headers), change, "{method} {headers:?}");
+                assert_eq!(rejection_status(&method, &headers), change, "{method} {headers:?}");
             }
         }
     }

@@ -34,7 +34,7 @@ fn value_bytes_max(name: &str) -> usize {
 /// A query string or form body. An empty value counts as absent, because forms send every field.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    left: Vec<(String, String)>,
+    remaining: Vec<(String, String)>,
     /// The parameters that have an empty value.
     empty: Vec<(String, String)>,
     /// The names that the handler has requested.
@@ -46,12 +46,12 @@ impl Query {
     #[must_use]
     pub fn new(text: &[u8]) -> Self {
         let pairs = form_urlencoded::parse(text).into_owned();
-        let (empty, left) = pairs.partition(|(_, value)| value.is_empty());
-        Self { left, empty, known: Vec::new() }
+        let (empty, remaining) = pairs.partition(|(_, value)| value.is_empty());
+        Self { remaining, empty, known: Vec::new() }
     }
 
     /// Parses a form body. Unlike a query string, a body is large enough to need limits.
-    pub(super) fn form(body: &[u8]) -> Result<Self, Refusal> {
+    pub(super) fn from_form(body: &[u8]) -> Result<Self, Refusal> {
         let mut form = Self::default();
         for (count, (name, value)) in form_urlencoded::parse(body).enumerate() {
             if count == FIELDS_MAX {
@@ -63,7 +63,7 @@ impl Query {
                 let shown: String = name.chars().take(SHOWN_BYTES_MAX).collect();
                 return Err(Refusal::invalid(format!("the field `{shown}` is too long")));
             }
-            let fields = if value.is_empty() { &mut form.empty } else { &mut form.left };
+            let fields = if value.is_empty() { &mut form.empty } else { &mut form.remaining };
             fields.push((name.into_owned(), value.into_owned()));
         }
         Ok(form)
@@ -84,11 +84,11 @@ impl Query {
         if !self.known.contains(&name) {
             self.known.push(name);
         }
-        let Some(at) = self.left.iter().position(|(other, _)| other == name) else {
+        let Some(at) = self.remaining.iter().position(|(other, _)| other == name) else {
             return Ok(None);
         };
-        let (_, value) = self.left.remove(at);
-        if self.left.iter().any(|(other, _)| other == name) {
+        let (_, value) = self.remaining.remove(at);
+        if self.remaining.iter().any(|(other, _)| other == name) {
             return Err(Refusal::invalid(format!("{name} is given twice")));
         }
         Ok(Some(value))
@@ -97,14 +97,14 @@ impl Query {
     /// Returns a value without consuming it.
     #[must_use]
     pub fn peek(&self, name: &str) -> Option<&str> {
-        self.left.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+        self.remaining.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 
     /// Consumes all values of a parameter.
     pub fn all(&mut self, name: &'static str) -> Vec<String> {
         self.known.push(name);
         let is_meant = |pair: &mut (String, String)| pair.0 == name;
-        self.left.extract_if(.., is_meant).map(|(_, value)| value).collect()
+        self.remaining.extract_if(.., is_meant).map(|(_, value)| value).collect()
     }
 
     /// Consumes a parameter and parses it with `parse`.
@@ -130,7 +130,7 @@ impl Query {
 
     /// Fails if a parameter was not consumed, such as a misspelled one.
     pub fn end(&self) -> Result<(), Refusal> {
-        let Some((name, _)) = self.left.first() else { return Ok(()) };
+        let Some((name, _)) = self.remaining.first() else { return Ok(()) };
         let shown: String = name.chars().take(SHOWN_BYTES_MAX).collect();
         let known = match self.known.as_slice() {
             [] => "this path has none".into(),

@@ -8,17 +8,17 @@ use futures::{AsyncReadExt, AsyncWriteExt};
 use crate::net::connection;
 use crate::net::shared::Ctx;
 
-const STATUS_WAIT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Fetches a node's metrics. The request does not count as a scrape.
-pub(super) async fn metrics(ctx: &Ctx, address: &str) -> Result<String, String> {
-    let asked = timeout(STATUS_WAIT, async {
+pub(super) async fn fetch_metrics(ctx: &Ctx, address: &str) -> Result<String, String> {
+    let asked = timeout(STATUS_TIMEOUT, async {
         let mut stream = connection::dial(ctx, address).await?;
         stream.write_all(b"metrics\n").await?;
         let mut text = String::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut text).await?;
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut text).await?;
         std::io::Result::Ok(text)
     });
     let text = match asked.await {
@@ -34,7 +34,7 @@ pub(super) async fn metrics(ctx: &Ctx, address: &str) -> Result<String, String> 
 
 /// Returns the integer value of a metric without labels.
 #[must_use]
-pub(super) fn value(metrics: &str, name: &str) -> Option<u64> {
+pub(super) fn metric_value(metrics: &str, name: &str) -> Option<u64> {
     let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     line.trim().parse().ok()
 }

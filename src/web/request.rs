@@ -73,7 +73,7 @@ const FREE_PARSED_BYTES: usize = 64 << 10;
 /// Returns how much of the budget may be in use with a request for `path`. Workers get more than
 /// other callers, because their requests keep leases and drain the queue. The rest is for frames,
 /// which include the requests that are forwarded to this node, and must fit the largest one.
-fn share_of(budget: &Budget, path: &str) -> usize {
+fn budget_share_for(budget: &Budget, path: &str) -> usize {
     let (whole, eighth) = (budget.bytes_max(), budget.bytes_max() / 8);
     let for_workers = whole.saturating_sub(eighth.max(crate::wire::frame::BODY_BYTES_MAX));
     if path.starts_with("/api/v1/workers/") { for_workers.max(6 * eighth) } else { 6 * eighth }
@@ -81,13 +81,13 @@ fn share_of(budget: &Budget, path: &str) -> usize {
 
 /// Reserves the memory of a parsed form. One that exceeds half of the share is served without
 /// another of its kind.
-fn hold_parsed(budget: &Budget, share: usize, bytes: usize) -> Result<Hold, Refusal> {
+fn reserve_parsed(budget: &Budget, share: usize, bytes: usize) -> Result<Hold, Refusal> {
     if bytes / 2 > budget.bytes_max() {
         let text = "the request needs more memory than this node has for it: send it in parts";
         return Err(Refusal::invalid(text));
     }
     let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share / 2 + 1) } else { 0 };
-    budget.hold_below(counted, share).ok_or_else(busy)
+    budget.reserve_below(counted, share).ok_or_else(busy_error)
 }
 
 /// A permit to parse a large body.
@@ -106,7 +106,7 @@ impl Drop for ParserPermit {
     }
 }
 
-fn busy() -> Refusal {
+fn busy_error() -> Refusal {
     Refusal::exhausted("this node is receiving too many request bodies", 1000)
 }
 
@@ -135,7 +135,7 @@ impl Call {
     }
 
     fn budget_share(&self) -> usize {
-        share_of(&self.ctx.bytes_partial, &self.path)
+        budget_share_for(&self.ctx.bytes_partial, &self.path)
     }
 
     /// Reads the body. The frame timeout and the shared budget for partial requests both apply.
@@ -161,7 +161,7 @@ impl Call {
                 if needed > whole.capacity() {
                     let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
                     let counted = capacity.saturating_sub(whole.capacity().max(FREE_BODY_BYTES));
-                    holds.push(budget.hold_below(counted, share).ok_or_else(busy)?);
+                    holds.push(budget.reserve_below(counted, share).ok_or_else(busy_error)?);
                     whole.reserve_exact(capacity - whole.len());
                 }
                 whole.extend_from_slice(&data);
@@ -169,7 +169,7 @@ impl Call {
             Ok(Bytes::from(whole))
         };
         let read = async_std::future::timeout(self.ctx.config.patience.frame, read).await;
-        read.unwrap_or_else(|_late| Err(response::slow_body()))
+        read.unwrap_or_else(|_late| Err(response::slow_body_error()))
     }
 
     /// Reserves memory for what was built from the body, until the response.
@@ -177,17 +177,17 @@ impl Call {
         let (budget, share) = (&self.ctx.bytes_partial, self.budget_share());
         // A request must fit once it is the only one.
         let left = share.saturating_sub(self.holds.iter().map(Hold::bytes).sum());
-        self.holds.push(hold_parsed(budget, share, bytes.min(left))?);
+        self.holds.push(reserve_parsed(budget, share, bytes.min(left))?);
         Ok(())
     }
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
-        self.object_by(parse_json).await
+        self.object_with(parse_json).await
     }
 
     /// Like [`Call::object`], with another parser.
-    pub(in crate::web) async fn object_by<T: Send + 'static>(
+    pub(in crate::web) async fn object_with<T: Send + 'static>(
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
@@ -199,7 +199,7 @@ impl Call {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
             let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
-            let hold = hold_parsed(&budget, share, values * VALUE_BYTES)?;
+            let hold = reserve_parsed(&budget, share, values * VALUE_BYTES)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
         });
@@ -227,15 +227,15 @@ impl Call {
 /// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
 pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     parse_exactly(body).or_else(|error| {
-        if !is_about_null(&error) {
+        if !is_null_error(&error) {
             return Err(error);
         }
         serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
-        parse_exactly(&super::null_members::blanked(body))
+        parse_exactly(&super::null_members::blank_null_members(body))
     })
 }
 
-pub(in crate::web) fn is_about_null(error: &serde_json::Error) -> bool {
+pub(in crate::web) fn is_null_error(error: &serde_json::Error) -> bool {
     error.to_string().contains("invalid type: null")
 }
 
@@ -287,11 +287,11 @@ mod tests {
         let budget = Budget::new(128 << 20);
         let share = 96 << 20;
         for bytes in [9000 * 153 * VALUE_BYTES, BODY_BYTES_MAX / 2 * VALUE_BYTES] {
-            let _first = hold_parsed(&budget, share, bytes).unwrap();
+            let _first = reserve_parsed(&budget, share, bytes).unwrap();
             assert!(
-                hold_parsed(&budget, share, bytes).is_err_and(|refusal| refusal.is_retryable())
+                reserve_parsed(&budget, share, bytes).is_err_and(|refusal| refusal.is_retryable())
             );
-            assert!(hold_parsed(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
+            assert!(reserve_parsed(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
         }
     }
 
@@ -299,7 +299,8 @@ mod tests {
     fn workers_have_more_room_and_leave_enough_for_a_frame() {
         let shares = |mib: usize| {
             let budget = Budget::new(mib << 20);
-            ["/api/v1/jobs", "/api/v1/workers/a:report"].map(|path| share_of(&budget, path) >> 20)
+            ["/api/v1/jobs", "/api/v1/workers/a:report"]
+                .map(|path| budget_share_for(&budget, path) >> 20)
         };
         assert_eq!([shares(24), shares(128)], [[18, 20], [96, 112]]);
     }
@@ -309,11 +310,11 @@ mod tests {
         let budget = Budget::new(24 << 20);
         let share = 18 << 20;
         let _bodies = budget.hold(share).unwrap();
-        assert!(hold_parsed(&budget, share, FREE_PARSED_BYTES).is_ok());
-        assert!(hold_parsed(&budget, share, FREE_PARSED_BYTES + 1).is_err());
+        assert!(reserve_parsed(&budget, share, FREE_PARSED_BYTES).is_ok());
+        assert!(reserve_parsed(&budget, share, FREE_PARSED_BYTES + 1).is_err());
         assert!(budget.hold(crate::wire::frame::BODY_BYTES_MAX).is_some());
         assert!(
-            hold_parsed(&budget, share, 49 << 20).is_err_and(|refusal| !refusal.is_retryable())
+            reserve_parsed(&budget, share, 49 << 20).is_err_and(|refusal| !refusal.is_retryable())
         );
     }
 }

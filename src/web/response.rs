@@ -6,7 +6,7 @@ use hyper::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::format::input_limits::abridged;
+use crate::format::input_limits::abridge;
 use crate::format::number::Number;
 use crate::net::http::messages::{Response, whole};
 use crate::phrases::SLOW_BODY;
@@ -19,7 +19,7 @@ pub const INDEX: HeaderName = HeaderName::from_static("x-raftq-index");
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Historical reads never change, so they can be cached.
-const PAST_CACHED: HeaderValue = HeaderValue::from_static("private, max-age=3600");
+const CACHE_HISTORICAL: HeaderValue = HeaderValue::from_static("private, max-age=3600");
 
 /// The default retry delay for a rejection.
 const RETRY_DELAY_MS: u64 = 1000;
@@ -53,7 +53,7 @@ pub fn at(index: Index, is_past: bool, mut answer: Response) -> Response {
     let headers = answer.headers_mut();
     headers.insert(INDEX, HeaderValue::from(index.0));
     if is_past {
-        headers.insert(CACHE_CONTROL, PAST_CACHED);
+        headers.insert(CACHE_CONTROL, CACHE_HISTORICAL);
     }
     answer
 }
@@ -78,7 +78,7 @@ pub(super) struct RefusalShape<'a> {
 }
 
 /// The error for a body that took too long. Its status is 408.
-pub(super) fn slow_body() -> Refusal {
+pub(super) fn slow_body_error() -> Refusal {
     Refusal::new(Code::DeadlineExceeded, SLOW_BODY.text())
 }
 
@@ -113,7 +113,7 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
     let retry_after_ms = retry_after_ms.or(is_later.then_some(RETRY_DELAY_MS));
     let shape = RefusalShape {
         code: code.as_str(),
-        message: &abridged(message),
+        message: &abridge(message),
         unknown: *unknown,
         retry_after_ms: retry_after_ms.map(Number),
         item: *item,
@@ -129,7 +129,7 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
 
 /// Closes the connection after a response. If the request's body was not read, the connection may
 /// close anyway, and the client must know not to reuse it.
-pub(super) fn closing(mut answer: Response) -> Response {
+pub(super) fn with_connection_close(mut answer: Response) -> Response {
     answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     answer
 }

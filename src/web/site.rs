@@ -106,17 +106,20 @@ impl Site for Pages {
         let is_api = request.uri().path().starts_with(API);
         let (pages, is_read, budget) = (self.clone(), is_read(&request), ctx.bytes_listed.clone());
         async move {
-            let answer =
-                unsent::counted(serve(ctx, pages, request, is_api).await, &budget, is_read);
+            let answer = unsent::charge_to_budget(
+                serve(ctx, pages, request, is_api).await,
+                &budget,
+                is_read,
+            );
             let mut answer = answer.unwrap_or_else(|refusal| response::refused(&refusal));
-            secure(&mut answer);
+            add_security_headers(&mut answer);
             answer
         }
         .boxed()
     }
 
     fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let client = self.site.client.relaying(pass, Arc::new(Epoch::current()));
+        let client = self.site.client.for_relay(pass, Arc::new(Epoch::current()));
         let forwarded = async move {
             let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
             reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
@@ -138,7 +141,7 @@ fn is_read(request: &Request) -> bool {
 }
 
 /// Adds the security headers.
-fn secure(answer: &mut Response) {
+fn add_security_headers(answer: &mut Response) {
     let headers = answer.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
@@ -156,11 +159,11 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     let Pages { site, backlog } = pages;
     let epoch = request.extensions().get().copied().unwrap_or_else(Epoch::current);
     if let Err(refusal) = epoch.check() {
-        return response::closing(response::refused(&refusal));
+        return response::with_connection_close(response::refused(&refusal));
     }
     #[cfg(feature = "tls")]
     if request.uri().path() == "/join" && request.method() == Method::POST {
-        return join::answer(&ctx, request).await;
+        return join::respond(&ctx, request).await;
     }
     let (head, body) = request.into_parts();
     let mut allowed = origin_check::check(&head.method, &head.uri, &head.headers, &site.hosts);
@@ -171,14 +174,17 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
         let is_malformed = status == StatusCode::UNSUPPORTED_MEDIA_TYPE;
         let code = if is_malformed { Code::InvalidArgument } else { Code::PermissionDenied };
         // Close the connection, because further requests from this client would fail too.
-        return response::closing(response::refused_with(status, &Refusal::new(code, why)));
+        return response::with_connection_close(response::refused_with(
+            status,
+            &Refusal::new(code, why),
+        ));
     }
     let pass = match head.extensions.get() {
         Some(Admitted(Ok(pass))) => Arc::clone(pass),
         Some(Admitted(Err(refusal))) => return reject_caller(refusal, is_api),
         None => return response::refused(&Refusal::internal("the request was not authenticated")),
     };
-    let pass = match AttemptId::of(&pass) {
+    let pass = match AttemptId::from_pass(&pass) {
         None => pass,
         Some(attempt) => {
             match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
@@ -191,7 +197,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     };
     let call = Call {
         ctx,
-        client: site.client.relaying(&pass, Arc::new(epoch)),
+        client: site.client.for_relay(&pass, Arc::new(epoch)),
         pass,
         site,
         path: head.uri.path().to_owned(),
@@ -207,9 +213,9 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     match call.path.strip_prefix(API) {
         Some(path) => {
             let path = path.to_owned();
-            api::routes::answer(call, &path).await
+            api::routes::respond(call, &path).await
         }
-        None => pages::route::answer(call, backlog).await,
+        None => pages::route::respond(call, backlog).await,
     }
 }
 
@@ -221,7 +227,7 @@ async fn check_job_route(
     method: &Method,
     path: &str,
 ) -> Result<JobId, Refusal> {
-    let id = job_of_route(attempt.job, method, path).ok_or_else(login::beyond_job_token)?;
+    let id = job_of_route(attempt.job, method, path).ok_or_else(login::job_token_scope_error)?;
     login::check_readable(ctx, attempt, vec![id]).await.map(|()| id)
 }
 

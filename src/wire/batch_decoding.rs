@@ -23,16 +23,16 @@ const SLICE_BYTES_MIN: usize = 4 << 10;
 /// The decoder copies payloads unless they fill at least half of the frame. A queued frame
 /// therefore uses at most twice its accounted size. The read buffer may be larger than the frame.
 /// Later frames then use a new buffer.
-const SLICE_PART: usize = 2;
+const SLICE_DIVISOR: usize = 2;
 
 /// Returns the jobs and the `atomic` flag. Does not check the jobs' limits.
 pub(super) fn read(name: &'static str, body: &Bytes) -> Result<(Vec<NewJob>, bool), WireError> {
-    let (mut jobs, atomic) = match fast_path::submit_batch(body) {
+    let (mut jobs, atomic) = match fast_path::decode_submit_batch(body) {
         Some(jobs) => (jobs, false),
         None => read_any(name, body)?,
     };
     let payloads: usize = jobs.iter_mut().filter_map(payload).map(|bytes| bytes.len()).sum();
-    if body.len() < SLICE_BYTES_MIN || payloads < body.len() / SLICE_PART {
+    if body.len() < SLICE_BYTES_MIN || payloads < body.len() / SLICE_DIVISOR {
         for bytes in jobs.iter_mut().filter_map(payload) {
             *bytes = Bytes::copy_from_slice(bytes);
         }
@@ -75,7 +75,7 @@ impl<'de> Visitor<'de> for Jobs<'_> {
         while let Some(key) = map.next_key::<Key>()? {
             match key {
                 Key::Jobs => {
-                    let each = JobSeed { frame: self.0, former: None, options: None };
+                    let each = JobSeed { frame: self.0, previous_queue: None, options: None };
                     jobs = Some(map.next_value_seed(ListOf(each))?);
                 }
                 Key::Atomic => atomic = map.next_value()?,
@@ -101,7 +101,7 @@ enum Key {
 struct JobSeed<'a> {
     frame: &'a Bytes,
     /// The previous job's queue. Consecutive jobs usually share it.
-    former: Option<QueueName>,
+    previous_queue: Option<QueueName>,
     /// The most recent options. Consecutive jobs usually share them.
     options: Option<Arc<Options>>,
 }
@@ -112,9 +112,9 @@ impl<'de> DeserializeSeed<'de> for &mut JobSeed<'_> {
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<NewJob, D::Error> {
         let JobIn { id, queue, body, options } = JobIn::deserialize(deserializer)?;
         let queue = queue.unwrap_or(QueueName::DEFAULT);
-        let queue =
-            QueueName::new_or_shared(queue, self.former.as_ref()).map_err(D::Error::custom)?;
-        self.former = Some(queue.clone());
+        let queue = QueueName::new_or_shared(queue, self.previous_queue.as_ref())
+            .map_err(D::Error::custom)?;
+        self.previous_queue = Some(queue.clone());
         let body = match body {
             BodyIn::Command(words) => Body::Command(words),
             BodyIn::Payload(payload) => Body::Payload(self.frame.slice_ref(payload)),

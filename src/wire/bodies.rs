@@ -25,12 +25,12 @@ use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
-use crate::wire::error::{WireError, check_count, check_fault, check_header, kind_name};
+use crate::wire::error::{WireError, check_count, check_header, check_valid, kind_name};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::health::StatusBody;
 use crate::wire::members::ChangeMembersBody;
 use crate::wire::output::ReadOutput;
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 use crate::wire::request::{
     ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX,
     LIST_JOBS_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX,
@@ -164,7 +164,7 @@ impl Request {
         let name = kind_name(frame, kind::is_request, "a request")?;
         check_header(frame)?;
         if frame.kind == kind::SUBMIT_JOB
-            && let Some(job) = fast_path::submit(&frame.body)
+            && let Some(job) = fast_path::decode_submit(&frame.body)
         {
             return Ok(Self::SubmitJob(job));
         }
@@ -179,27 +179,27 @@ impl Request {
         let body = &frame.body;
         match frame.kind {
             kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
-            kind::SUBMIT_JOB => submit(name, body),
-            kind::SUBMIT_BATCH => submit_batch(name, body),
-            kind::GET_JOB => get_job(name, body),
-            kind::LIST_JOBS => list_jobs(name, body),
-            kind::RETRY_JOBS => retry_jobs(name, body),
+            kind::SUBMIT_JOB => read_submit(name, body),
+            kind::SUBMIT_BATCH => read_submit_batch(name, body),
+            kind::GET_JOB => read_get_job(name, body),
+            kind::LIST_JOBS => read_list_jobs(name, body),
+            kind::RETRY_JOBS => read_retry_jobs(name, body),
             kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
             kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
-            kind::CHANGE_LIMITS => change_limits(name, body),
-            kind::LIST_QUEUES => list_queues(name, body),
-            kind::WRITE_CHECKPOINT => write_checkpoint(name, body),
-            kind::NOTE_ATTEMPT => note_attempt(name, body),
-            kind::ADD_CRON => add_cron(name, body),
-            kind::LIST_CRONS => list_crons(name, body),
+            kind::CHANGE_LIMITS => read_change_limits(name, body),
+            kind::LIST_QUEUES => read_list_queues(name, body),
+            kind::WRITE_CHECKPOINT => read_write_checkpoint(name, body),
+            kind::NOTE_ATTEMPT => read_note_attempt(name, body),
+            kind::ADD_CRON => read_add_cron(name, body),
+            kind::LIST_CRONS => read_list_crons(name, body),
             kind::LIST_WORKERS => named::decode(name, body).map(|Nothing {}| Self::ListWorkers),
             kind::CHANGE_MEMBERS => ChangeMembersBody::read(name, body).map(Self::ChangeMembers),
             kind::HOLD_LEVEL => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
             }
-            kind::CHANGE_KEYS => change_keys(name, body),
+            kind::CHANGE_KEYS => read_change_keys(name, body),
             kind::LIST_TOKENS => named::decode(name, body).map(|Nothing {}| Self::ListTokens),
-            kind::REGISTER_WORKER => register(name, body),
+            kind::REGISTER_WORKER => read_register(name, body),
             kind::HEARTBEAT => {
                 let HeartbeatBody { worker, incarnation, draining, held } =
                     named::decode(name, body)?;
@@ -209,14 +209,14 @@ impl Request {
             }
             kind::UPDATE_JOB_STATUS => {
                 let update: UpdateBody = named::decode(name, body)?;
-                Ok(match update.checked(name)? {
+                Ok(match update.validate(name)? {
                     report if report.is_plain() => Self::UpdateJobStatus(report.update),
                     report => Self::ReportAttempts(vec![report]),
                 })
             }
-            kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
+            kind::BATCH_UPDATE_JOB_STATUS => read_batch_update(name, body),
             kind::GET_CLUSTER_STATUS => named::decode(name, body).map(StatusBody::into_request),
-            kind::WATCH => watch(name, body),
+            kind::WATCH => read_watch(name, body),
             kind::READ_OUTPUT => read_output(name, body),
             kind::READ_INPUTS => named::decode(name, body).map(Self::ReadInputs),
             kind::RELEASE_JOBS => {
@@ -224,17 +224,17 @@ impl Request {
                 check_count(name, "jobs", release.jobs.len(), RELEASE_JOBS_MAX)?;
                 Ok(Self::ReleaseJobs(release.into()))
             }
-            kind::REPORT_PROGRESS => progress(name, body),
+            kind::REPORT_PROGRESS => read_progress(name, body),
             _ => Self::read_derived(name, frame),
         }
     }
 }
 
-fn progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let ProgressBody { job, fence, percent, note } = named::decode(name, body)?;
     match u8::try_from(percent) {
         Ok(percent) if percent <= PERCENT_MAX => {
-            let note = cut(&note, NOTE_BYTES_MAX).to_owned();
+            let note = truncate(&note, NOTE_BYTES_MAX).to_owned();
             Ok(Request::ReportProgress(ProgressReport { job, fence, percent, note }))
         }
         Ok(_) | Err(_) => {
@@ -244,13 +244,13 @@ fn progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     }
 }
 
-fn submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let job: NewJob = named::decode(name, body)?;
-    check_fault(name, job.fault())?;
+    check_valid(name, job.fault())?;
     Ok(Request::SubmitJob(job))
 }
 
-fn submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> {
+fn read_submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
     let (jobs, atomic) = batch_decoding::read(name, body)?;
     if atomic {
@@ -270,7 +270,7 @@ struct GetBody {
     checkpoints: bool,
 }
 
-fn get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let GetBody { id, record, checkpoints } = named::decode(name, body)?;
     Ok(if record { Request::GetJobRecord { id, checkpoints } } else { Request::GetJob { id } })
 }
@@ -280,9 +280,9 @@ struct ListOrder {
     by_submission: Option<bool>,
 }
 
-fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: Filter = named::decode(name, body)?;
-    check_fault(name, filter.fault())?;
+    check_valid(name, filter.fault())?;
     let limit_max = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let limit = filter.limit.min(limit_max);
     let filter = Box::new(Filter { limit, ..filter });
@@ -294,7 +294,7 @@ fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     })
 }
 
-fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let RetryBody { ids, ignore_after } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
     Ok(if ignore_after {
@@ -304,26 +304,26 @@ fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     })
 }
 
-fn change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let LimitsBody { limits } = named::decode(name, body)?;
-    check_fault(name, limits.fault())?;
+    check_valid(name, limits.fault())?;
     Ok(Request::ChangeLimits(limits))
 }
 
-fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: QueueFilter = named::decode(name, body)?;
     let limit_max = u32::try_from(LIST_QUEUES_MAX).unwrap_or(u32::MAX);
     let limit = if filter.limit == 0 { limit_max } else { filter.limit.min(limit_max) };
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
 }
 
-fn write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let write: CheckpointWrite = named::decode(name, body)?;
-    check_fault(name, write.fault())?;
+    check_valid(name, write.validation_error())?;
     Ok(Request::WriteCheckpoint(Box::new(write)))
 }
 
-fn note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let NoteBody { job, fence, awaits, is_final, retry_after_ms, hold_group } =
         named::decode(name, body)?;
     let invalid = |reason| WireError::Invalid { name, reason };
@@ -336,7 +336,7 @@ fn note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::NoteAttempt(AttemptNote::new(job, fence, note)))
 }
 
-fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let watch: Watch = named::decode(name, body)?;
     if watch.after.is_some() && watch.oldest {
         let reason = "the `after` and `oldest` options cannot be used together".into();
@@ -345,7 +345,7 @@ fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::Watch(Watch { wait_ms: watch.wait_ms.min(WAIT_MS_MAX), ..watch }))
 }
 
-fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let RegisterBody {
         worker,
         incarnation,
@@ -378,7 +378,12 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
             return invalid("a queue is named twice".into());
         }
     }
-    check_fault(name, tags.fault().or_else(|| resources.fault()).or_else(|| selection.fault()))?;
+    check_valid(
+        name,
+        tags.fault()
+            .or_else(|| resources.validation_error())
+            .or_else(|| selection.validation_error()),
+    )?;
     check_count(name, "kept attempts", kept.len(), ATTEMPTS_MAX)?;
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
@@ -392,11 +397,11 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     }
 }
 
-fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
-    let updates = updates.into_iter().map(|update| update.checked(name));
+    let updates = updates.into_iter().map(|update| update.validate(name));
     Ok(Request::reporting(updates.collect::<Result<_, _>>()?))
 }
 
@@ -511,7 +516,7 @@ impl From<&StatusUpdate> for UpdateBody {
         let Verdict { completed, exit_code, output, output_cut, error, layout } =
             update.verdict.clone();
         let StatusUpdate { job, fence, .. } = *update;
-        let (is_final, retry_after_ms, hold_group) = NextStep::Usual.keys();
+        let (is_final, retry_after_ms, hold_group) = NextStep::Usual.to_keys();
         Self {
             job,
             fence,
@@ -536,7 +541,7 @@ impl From<&StatusUpdate> for UpdateBody {
 
 impl From<&AttemptReport> for UpdateBody {
     fn from(report: &AttemptReport) -> Self {
-        let (is_final, retry_after_ms, hold_group) = report.next.keys();
+        let (is_final, retry_after_ms, hold_group) = report.next.to_keys();
         let counts = report.next.is_counted();
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
@@ -549,21 +554,21 @@ impl From<&AttemptReport> for UpdateBody {
 impl UpdateBody {
     /// Rejects oversized output and conflicting keys, truncates a long error, and drops an invalid
     /// layout.
-    fn checked(self, name: &'static str) -> Result<AttemptReport, WireError> {
+    fn validate(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
-            .and_then(|next| next.counted_if(self.counts))
-            .and_then(|next| next.or_released(self.interrupted, self.unstarted))
+            .and_then(|next| next.with_counts_key(self.counts))
+            .and_then(|next| next.with_release_keys(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
-        let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
+        let error = error.map(|text| truncate(&text, ERROR_BYTES_MAX).to_owned());
         let verdict = Verdict { completed, exit_code, output, output_cut, error, layout }
-            .fitted(KEEP_OUTPUT_BYTES_MAX);
+            .truncated_to(KEEP_OUTPUT_BYTES_MAX);
         let usage = Usage { cpu_ms, peak_memory_bytes, output_bytes };
         let report = AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage };
-        check_fault(name, report.fault()).map(|()| report)
+        check_valid(name, report.fault()).map(|()| report)
     }
 }
 
@@ -587,7 +592,7 @@ impl From<&AttemptNote> for NoteBody {
             Note::Awaits(other) => (Some(other), NextStep::Usual),
             Note::Next(next) => (None, next),
         };
-        let (is_final, retry_after_ms, hold_group) = next.keys();
+        let (is_final, retry_after_ms, hold_group) = next.to_keys();
         Self { job, fence, awaits, is_final, retry_after_ms, hold_group }
     }
 }
@@ -654,10 +659,10 @@ struct KeysBody {
     change: KeyChange,
 }
 
-fn change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let KeysBody { change } = named::decode(name, body)?;
     if let KeyChange::Add(new) = &change {
-        check_fault(name, new.fault())?;
+        check_valid(name, new.fault())?;
     }
     Ok(Request::ChangeKeys(change))
 }
@@ -667,13 +672,13 @@ pub(super) struct HoldBody {
     pub(super) hold: bool,
 }
 
-fn add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
-    check_fault(name, cron.fault())?;
+    check_valid(name, cron.fault())?;
     Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?))
 }
 
-fn list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: CronFilter = named::decode(name, body)?;
     let limit_max = u32::try_from(LIST_CRONS_MAX).unwrap_or(u32::MAX);
     let limit = if filter.limit == 0 { limit_max } else { filter.limit.min(limit_max) };

@@ -29,14 +29,14 @@ pub enum Lane {
 }
 
 /// The request is a write.
-pub(super) const CHANGES: u8 = 1;
+pub(super) const IS_WRITE: u8 = 1;
 /// The request starts work, so a stopping node rejects it.
-pub(super) const BEGINS: u8 = 2;
+pub(super) const STARTS_WORK: u8 = 2;
 /// The request is not idempotent.
-pub(super) const ONCE: u8 = 4;
+pub(super) const NOT_IDEMPOTENT: u8 = 4;
 
 /// The log records the caller's name.
-pub(super) const SIGNED: u8 = 8;
+pub(super) const RECORDS_CALLER: u8 = 8;
 
 /// A row of the table of requests (`Request::call`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,23 +74,23 @@ impl Call {
     /// §9).
     #[must_use]
     pub fn is_change(&self) -> bool {
-        self.flags & CHANGES != 0
+        self.flags & IS_WRITE != 0
     }
 
     /// Returns whether a stopping node rejects this request. A stopping node still serves reports
     /// and plain reads.
     #[must_use]
     pub fn begins_work(&self) -> bool {
-        self.flags & BEGINS != 0
+        self.flags & STARTS_WORK != 0
     }
 
     #[must_use]
     pub fn is_signed(&self) -> bool {
-        self.flags & SIGNED != 0
+        self.flags & RECORDS_CALLER != 0
     }
 
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
-        self.flags & ONCE == 0
+        self.flags & NOT_IDEMPOTENT == 0
     }
 }

@@ -63,7 +63,7 @@ impl From<&WireError> for Refusal {
 }
 
 /// Returns the error for a frame whose kind the decoder did not expect.
-pub(crate) fn not(wanted: &'static str, frame: &Frame) -> WireError {
+pub(crate) fn unexpected_kind(wanted: &'static str, frame: &Frame) -> WireError {
     match kind::name(frame.kind) {
         Some(name) => WireError::UnexpectedKind { name, wanted },
         None => WireError::UnknownKind { kind: frame.kind, ignorable: frame.is_ignorable() },
@@ -95,7 +95,7 @@ pub(crate) fn check_count(
 }
 
 /// Rejects a request that failed validation.
-pub(super) fn check_fault(name: &'static str, fault: Option<String>) -> Result<(), WireError> {
+pub(super) fn check_valid(name: &'static str, fault: Option<String>) -> Result<(), WireError> {
     fault.map_or(Ok(()), |reason| Err(WireError::Invalid { name, reason }))
 }
 
@@ -105,5 +105,7 @@ pub(super) fn kind_name(
     is_wanted: fn(u8) -> bool,
     wanted: &'static str,
 ) -> Result<&'static str, WireError> {
-    kind::name(frame.kind).filter(|_| is_wanted(frame.kind)).ok_or_else(|| not(wanted, frame))
+    kind::name(frame.kind)
+        .filter(|_| is_wanted(frame.kind))
+        .ok_or_else(|| unexpected_kind(wanted, frame))
 }

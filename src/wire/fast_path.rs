@@ -38,8 +38,8 @@ const SLICE_BYTES_MIN: usize = 64 << 10;
 
 /// Decodes `{id, queue, body: {payload}}` with the keys in the order that our clients use, and
 /// optionally `options: {group}`. Returns `None` for any other form and for invalid input.
-pub(super) fn submit(body: &Bytes) -> Option<NewJob> {
-    let Found { id, queue, payload, options, rest } = job(body, None)?;
+pub(super) fn decode_submit(body: &Bytes) -> Option<NewJob> {
+    let DecodedJob { id, queue, payload, options, rest } = job(body, None)?;
     if !rest.is_empty() || payload.len() > BODY_BYTES_MAX {
         return None;
     }
@@ -52,7 +52,7 @@ pub(super) fn submit(body: &Bytes) -> Option<NewJob> {
 
 /// Decodes `{jobs: [...]}` if every job has the form that `submit` accepts. Payloads are slices of
 /// `body`.
-pub(super) fn submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
+pub(super) fn decode_submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
     let mut reader = Reader::new(body.strip_prefix(JOBS)?);
     let count = reader.array_head().ok()?;
     if !bears::<NewJob>(body.len(), count) {
@@ -61,7 +61,7 @@ pub(super) fn submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
     let mut jobs: Vec<NewJob> = Vec::with_capacity(count);
     let mut left = reader.rest();
     for _ in 0..count {
-        let Found { id, queue, payload, options, rest } = job(left, jobs.last())?;
+        let DecodedJob { id, queue, payload, options, rest } = job(left, jobs.last())?;
         jobs.push(NewJob { id, queue, body: Body::Payload(body.slice_ref(payload)), options });
         left = rest;
     }
@@ -69,7 +69,7 @@ pub(super) fn submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
 }
 
 /// A job decoded from the start of a buffer.
-struct Found<'a> {
+struct DecodedJob<'a> {
     id: JobId,
     queue: QueueName,
     payload: &'a [u8],
@@ -77,7 +77,7 @@ struct Found<'a> {
     rest: &'a [u8],
 }
 
-fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<Found<'a>> {
+fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<DecodedJob<'a>> {
     let (has_options, rest) = match bytes {
         [0x83, rest @ ..] => (false, rest),
         [0x84, rest @ ..] => (true, rest),
@@ -97,7 +97,7 @@ fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<Found<'a>> {
     } else {
         (None, reader.rest())
     };
-    Some(Found { id: JobId(*id), queue, payload, options, rest })
+    Some(DecodedJob { id: JobId(*id), queue, payload, options, rest })
 }
 
 /// Encodes any job.
@@ -147,18 +147,20 @@ pub(super) fn encode_submitted_batch(results: &[Result<Submitted, Refusal>]) -> 
 }
 
 /// Decodes the output of [`write_submitted`]. Returns `None` for any other form.
-pub(super) fn submitted(body: &[u8]) -> Option<Submitted> {
-    leading_submitted(body).filter(|(_, rest)| rest.is_empty()).map(|(submitted, _)| submitted)
+pub(super) fn decode_submitted(body: &[u8]) -> Option<Submitted> {
+    decode_leading_submitted(body)
+        .filter(|(_, rest)| rest.is_empty())
+        .map(|(submitted, _)| submitted)
 }
 
 /// Decodes the output of [`encode_submitted_batch`]. Returns `None` for any other form.
-pub(super) fn submitted_batch(body: &[u8]) -> Option<Vec<Result<Submitted, Refusal>>> {
+pub(super) fn decode_submitted_batch(body: &[u8]) -> Option<Vec<Result<Submitted, Refusal>>> {
     let mut reader = Reader::new(body.strip_prefix(RESULTS)?);
     let count = reader.array_head().ok().filter(|count| *count <= BATCH_JOBS_MAX)?;
     let mut results = Vec::with_capacity(count);
     let mut left = reader.rest();
     for _ in 0..count {
-        let (submitted, rest) = leading_submitted(left.strip_prefix(OK)?)?;
+        let (submitted, rest) = decode_leading_submitted(left.strip_prefix(OK)?)?;
         results.push(Ok(submitted));
         left = rest;
     }
@@ -166,7 +168,7 @@ pub(super) fn submitted_batch(body: &[u8]) -> Option<Vec<Result<Submitted, Refus
 }
 
 /// Decodes a result from the start of a buffer, and also returns the remaining bytes.
-fn leading_submitted(bytes: &[u8]) -> Option<(Submitted, &[u8])> {
+fn decode_leading_submitted(bytes: &[u8]) -> Option<(Submitted, &[u8])> {
     let (id, rest) = bytes.strip_prefix(b"\x83")?.strip_prefix(ID)?.split_first_chunk()?;
     let (created, rest) = match rest.strip_prefix(CREATED)? {
         [0xc2, rest @ ..] => (false, rest),
@@ -190,34 +192,39 @@ mod tests {
         NewJob::plain(JobId([3; 16]), QueueName::new("mail.high-1").unwrap(), body)
     }
 
-    fn grouped(payload: usize, group: &str) -> NewJob {
+    fn grouped_job(payload: usize, group: &str) -> NewJob {
         let options = Some(Arc::new(Options::of_group(group.parse().unwrap())));
         NewJob { options, ..job(payload) }
     }
 
     #[test]
     fn group_is_the_only_option_that_is_decoded_here() {
-        let jobs = vec![grouped(1, "a"), grouped(1, "a"), grouped(1, &"b".repeat(256)), job(1)];
+        let jobs = vec![
+            grouped_job(1, "a"),
+            grouped_job(1, "a"),
+            grouped_job(1, &"b".repeat(256)),
+            job(1),
+        ];
         let body = named::encode(&JobsOut { jobs: &jobs, atomic: false });
-        assert_eq!(submit_batch(&body), Some(jobs));
-        assert_eq!(submit(&named::encode(&grouped(1, "a"))), Some(grouped(1, "a")));
+        assert_eq!(decode_submit_batch(&body), Some(jobs));
+        assert_eq!(decode_submit(&named::encode(&grouped_job(1, "a"))), Some(grouped_job(1, "a")));
 
         let options =
             Options { keep_output: Some(1024), ..Options::of_group("a".parse().unwrap()) };
         let job = NewJob { options: Some(Arc::new(options)), ..job(1) };
-        assert_eq!(submit(&named::encode(&job)), None);
+        assert_eq!(decode_submit(&named::encode(&job)), None);
     }
 
     #[test]
     fn submit_of_our_clients_is_read_here_whatever_its_size() {
         for payload in [0, 1, 255, 256, 65_535, 65_536, BODY_BYTES_MAX] {
-            assert_eq!(submit(&named::encode(&job(payload))), Some(job(payload)));
+            assert_eq!(decode_submit(&named::encode(&job(payload))), Some(job(payload)));
         }
-        assert_eq!(submit(&named::encode(&job(BODY_BYTES_MAX + 1))), None);
+        assert_eq!(decode_submit(&named::encode(&job(BODY_BYTES_MAX + 1))), None);
     }
 
     /// Overwrites some bytes and removes the last `cut` bytes.
-    fn damaged(bytes: &[u8], changes: Vec<(prop::sample::Index, u8)>, cut: usize) -> Bytes {
+    fn corrupt(bytes: &[u8], changes: Vec<(prop::sample::Index, u8)>, cut: usize) -> Bytes {
         let mut bytes = bytes[..bytes.len() - cut].to_vec();
         for (at, byte) in changes {
             let at = at.index(bytes.len());
@@ -231,7 +238,7 @@ mod tests {
         for count in [0, 1, 15, 16, 1000] {
             let jobs = vec![job(300); count];
             let body = named::encode(&JobsOut { jobs: &jobs, atomic: false });
-            assert_eq!(submit_batch(&body), Some(jobs));
+            assert_eq!(decode_submit_batch(&body), Some(jobs));
         }
     }
 
@@ -242,9 +249,9 @@ mod tests {
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
         ) {
-            let jobs = [job(payload), grouped(1, "a"), grouped(1, "a"), job(payload)];
-            let body = damaged(&named::encode(&JobsOut { jobs: &jobs, atomic: false }), changes, cut);
-            if let Some(read) = submit_batch(&body) {
+            let jobs = [job(payload), grouped_job(1, "a"), grouped_job(1, "a"), job(payload)];
+            let body = corrupt(&named::encode(&JobsOut { jobs: &jobs, atomic: false }), changes, cut);
+            if let Some(read) = decode_submit_batch(&body) {
                 prop_assert_eq!(batch_decoding::read_any("SUBMIT_BATCH", &body).unwrap(), (read, false));
             }
         }
@@ -254,9 +261,10 @@ mod tests {
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
         ) {
-            let body = damaged(&encode_submitted_batch(&accepted(3)).unwrap(), changes, cut);
-            if let Some(read) = submitted_batch(&body) {
-                prop_assert_eq!(reply::results("SUBMITTED_BATCH", &body).unwrap(), read);
+            let body =
+                corrupt(&encode_submitted_batch(&accepted_results(3)).unwrap(), changes, cut);
+            if let Some(read) = decode_submitted_batch(&body) {
+                prop_assert_eq!(reply::decode_results("SUBMITTED_BATCH", &body).unwrap(), read);
             }
         }
 
@@ -267,8 +275,8 @@ mod tests {
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
         ) {
-            let bytes = damaged(&named::encode(&job(payload)), changes, cut);
-            if let Some(read) = submit(&bytes) {
+            let bytes = corrupt(&named::encode(&job(payload)), changes, cut);
+            if let Some(read) = decode_submit(&bytes) {
                 prop_assert_eq!(named::decode::<NewJob>("SUBMIT_JOB", &bytes).unwrap(), read);
             }
         }
@@ -282,7 +290,7 @@ mod tests {
                 let mut out = BytesMut::new();
                 write_submitted(&answer, &mut out);
                 assert_eq!(out, named::encode(&answer));
-                assert_eq!(submitted(&out), index.map(|_| answer));
+                assert_eq!(decode_submitted(&out), index.map(|_| answer));
             }
         }
     }
@@ -290,7 +298,7 @@ mod tests {
     #[test]
     fn jobs_have_the_bytes_that_serde_gives_them() {
         let command = NewJob { body: Body::Command(vec!["true".into()]), ..job(0) };
-        let all = [job(0), job(255), job(256), job(65_536), grouped(1, "a"), command];
+        let all = [job(0), job(255), job(256), job(65_536), grouped_job(1, "a"), command];
         for count in [0, 1, 15, 16] {
             let jobs: Vec<NewJob> = all.iter().cycle().take(count).cloned().collect();
             let mut out = BytesMut::new();
@@ -299,7 +307,7 @@ mod tests {
         }
     }
 
-    fn accepted(count: usize) -> Vec<Result<Submitted, Refusal>> {
+    fn accepted_results(count: usize) -> Vec<Result<Submitted, Refusal>> {
         let indexes = [0, 300, u64::MAX].into_iter().cycle().take(count);
         let result =
             |index| Submitted { id: JobId([9; 16]), created: index > 0, index: Some(Index(index)) };
@@ -308,12 +316,12 @@ mod tests {
 
     #[test]
     fn results_have_the_bytes_that_serde_gives_them() {
-        for results in [0, 1, 15, 16, BATCH_JOBS_MAX].map(accepted) {
+        for results in [0, 1, 15, 16, BATCH_JOBS_MAX].map(accepted_results) {
             let body = encode_submitted_batch(&results).unwrap();
             assert_eq!(body, reply::encode_results(&results, |submitted| *submitted));
-            assert_eq!(submitted_batch(&body), Some(results));
+            assert_eq!(decode_submitted_batch(&body), Some(results));
         }
-        let mixed = [accepted(1), vec![Err(Refusal::invalid("no"))]].concat();
+        let mixed = [accepted_results(1), vec![Err(Refusal::invalid("no"))]].concat();
         assert_eq!(encode_submitted_batch(&mixed), None);
     }
 }

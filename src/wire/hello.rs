@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::Secret;
 use crate::types::{ClusterId, DirId, Index, Level, NodeId};
-use crate::wire::error::{WireError, check_count, check_header, not};
+use crate::wire::error::{WireError, check_count, check_header, unexpected_kind};
 use crate::wire::frame::{Frame, IGNORABLE};
 use crate::wire::kind;
 use crate::wire::message::{Code, LeaderHint, Refusal};
 use crate::wire::named;
-use crate::wire::refusal::{MESSAGE_BYTES_MAX, cut};
+use crate::wire::refusal::{MESSAGE_BYTES_MAX, truncate};
 
 /// The only protocol version so far.
 pub const VERSION: u32 = 1;
@@ -160,7 +160,7 @@ impl Reject {
         let body = RejectBody {
             code: self.code.number(),
             name: self.code.as_str().into(),
-            message: cut(&self.message, MESSAGE_BYTES_MAX).into(),
+            message: truncate(&self.message, MESSAGE_BYTES_MAX).into(),
             version_min: self.version_min,
             version_max: self.version_max,
             log: self.log,
@@ -170,7 +170,7 @@ impl Reject {
 
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         let RejectBody { code, name, message, version_min, version_max, log } =
-            open(frame, kind::REJECT, "REJECT")?;
+            decode_body(frame, kind::REJECT, "REJECT")?;
         Ok(match Code::from_number(code) {
             Some(code) => Self { code, message, version_min, version_max, log },
             None => {
@@ -233,13 +233,13 @@ impl Hello {
     /// Builds the frame, truncating a long `agent`.
     #[must_use]
     pub fn to_frame(&self, corr: u32) -> Frame {
-        let agent = cut(&self.agent, AGENT_BYTES_MAX).into();
+        let agent = truncate(&self.agent, AGENT_BYTES_MAX).into();
         Frame::new(kind::HELLO, corr, named::encode(&Self { agent, ..self.clone() }))
     }
 
     /// Decodes a `HELLO`. Checks that the version range is valid and that `peer` matches the role.
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let hello: Self = open(frame, kind::HELLO, "HELLO")?;
+        let hello: Self = decode_body(frame, kind::HELLO, "HELLO")?;
         check_count("HELLO", "bytes of agent", hello.agent.len(), AGENT_BYTES_MAX)?;
         let invalid = |reason: &str| WireError::Invalid { name: "HELLO", reason: reason.into() };
         if hello.version_min > hello.version_max {
@@ -302,7 +302,7 @@ impl Welcome {
 
     /// Decodes a `WELCOME`. Use `Greeting` if the frame could be a [`Reject`].
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let body: WelcomeBody = open(frame, kind::WELCOME, "WELCOME")?;
+        let body: WelcomeBody = decode_body(frame, kind::WELCOME, "WELCOME")?;
         check_count("WELCOME", "nodes", body.nodes.len(), NODES_MAX)?;
         Ok(Self {
             version: body.version,
@@ -345,7 +345,7 @@ impl Nodes {
     }
 
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let NodesBody { leader, nodes } = open(frame, kind::NODES, "NODES")?;
+        let NodesBody { leader, nodes } = decode_body(frame, kind::NODES, "NODES")?;
         check_count("NODES", "nodes", nodes.len(), NODES_MAX)?;
         Ok(Self { leader, nodes: nodes.into_iter().map(|node| (node.id, node.addr)).collect() })
     }
@@ -367,13 +367,13 @@ impl Greeting {
     }
 }
 
-fn open<T: serde::de::DeserializeOwned>(
+fn decode_body<T: serde::de::DeserializeOwned>(
     frame: &Frame,
     kind: u8,
     name: &'static str,
 ) -> Result<T, WireError> {
     if frame.kind != kind {
-        return Err(not(name, frame));
+        return Err(unexpected_kind(name, frame));
     }
     check_header(frame)?;
     named::decode(name, &frame.body)

@@ -111,7 +111,7 @@ impl<'a> Body<'a> {
 }
 
 /// Reads the header of an array that must have exactly `count` elements.
-pub(crate) fn open(reader: &mut Reader<'_>, count: usize) -> Result<(), PackError> {
+pub(crate) fn expect_array(reader: &mut Reader<'_>, count: usize) -> Result<(), PackError> {
     let found = reader.array_head()?;
     if found == count {
         return Ok(());
@@ -119,46 +119,47 @@ pub(crate) fn open(reader: &mut Reader<'_>, count: usize) -> Result<(), PackErro
     Err(PackError::Mismatch(format!("expected an array of {count} elements, found {found}")))
 }
 
-pub(crate) fn index(reader: &mut Reader<'_>) -> Result<Index, PackError> {
+pub(crate) fn read_index(reader: &mut Reader<'_>) -> Result<Index, PackError> {
     reader.unsigned().map(Index)
 }
 
-pub(crate) fn term(reader: &mut Reader<'_>) -> Result<Term, PackError> {
+pub(crate) fn read_term(reader: &mut Reader<'_>) -> Result<Term, PackError> {
     reader.unsigned().map(Term)
 }
 
-pub(crate) fn bytes16(reader: &mut Reader<'_>) -> Result<[u8; 16], PackError> {
+pub(crate) fn read_bytes16(reader: &mut Reader<'_>) -> Result<[u8; 16], PackError> {
     let bytes = reader.bytes()?;
     <[u8; 16]>::try_from(bytes)
         .map_err(|_length| PackError::Mismatch(format!("expected 16 bytes, got {}", bytes.len())))
 }
 
-pub(crate) fn meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
+pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
     let fields = reader.array_head()?;
     if !(4..=6).contains(&fields) {
         return Err(PackError::Mismatch(format!("invalid snapshot metadata: {fields} fields")));
     }
-    let (index, term) = (index(reader)?, term(reader)?);
-    let cluster = ClusterId(bytes16(reader)?);
+    let (index, term) = (read_index(reader)?, read_term(reader)?);
+    let cluster = ClusterId(read_bytes16(reader)?);
     let count = reader.array_head()?;
     if !(1..=VOTERS_MAX).contains(&count) {
         return Err(PackError::Mismatch(format!("{count} voters, expected 1 to {VOTERS_MAX}")));
     }
     let mut voters: Vec<Voter> = Vec::with_capacity(count);
     for _ in 0..count {
-        let voter = voter(reader)?;
+        let voter = read_voter(reader)?;
         if voters.last().is_some_and(|last| last.id >= voter.id) {
             return Err(PackError::Mismatch("voters are not in ascending order of id".into()));
         }
         voters.push(voter);
     }
-    let (level, is_held) = if fields >= 5 { risen(reader)? } else { (Level::FIRST, false) };
+    let (level, is_held) =
+        if fields >= 5 { level_and_hold(reader)? } else { (Level::FIRST, false) };
     let mut configuration =
         Configuration { cluster, voters, level, is_held, ..Configuration::default() };
     if fields == 6 {
-        open(reader, 3)?;
-        configuration.learners = list(reader, LEARNERS_MAX, learner)?;
-        configuration.retired = list(reader, RETIRED_MAX, retired)?;
+        expect_array(reader, 3)?;
+        configuration.learners = list(reader, LEARNERS_MAX, read_learner)?;
+        configuration.retired = list(reader, RETIRED_MAX, read_retired)?;
         configuration.id_floor = Some(NodeId(reader.unsigned()?)).filter(|id| id.0 > 0);
         if configuration.retired.is_empty() && configuration.id_floor.is_some() {
             return Err(PackError::Mismatch("`id_floor` is set without former members".into()));
@@ -179,35 +180,35 @@ fn list<T>(
     (0..count).map(|_| item(reader)).collect()
 }
 
-fn learner(reader: &mut Reader<'_>) -> Result<Learner, PackError> {
-    open(reader, 4)?;
+fn read_learner(reader: &mut Reader<'_>) -> Result<Learner, PackError> {
+    expect_array(reader, 4)?;
     let (id, addr) = (NodeId(reader.unsigned()?), reader.str()?.to_owned());
-    Ok(Learner { id, addr, dir: DirId(bytes16(reader)?), is_observer: reader.boolean()? })
+    Ok(Learner { id, addr, dir: DirId(read_bytes16(reader)?), is_observer: reader.boolean()? })
 }
 
-fn retired(reader: &mut Reader<'_>) -> Result<Retired, PackError> {
-    open(reader, 3)?;
+fn read_retired(reader: &mut Reader<'_>) -> Result<Retired, PackError> {
+    expect_array(reader, 3)?;
     Ok(Retired {
         id: NodeId(reader.unsigned()?),
-        dir: dir(reader)?,
+        dir: read_dir_id(reader)?,
         is_replaced: reader.boolean()?,
     })
 }
 
-fn dir(reader: &mut Reader<'_>) -> Result<Option<DirId>, PackError> {
-    Ok(if reader.nil()? { None } else { Some(DirId(bytes16(reader)?)) })
+fn read_dir_id(reader: &mut Reader<'_>) -> Result<Option<DirId>, PackError> {
+    Ok(if reader.nil()? { None } else { Some(DirId(read_bytes16(reader)?)) })
 }
 
-fn risen(reader: &mut Reader<'_>) -> Result<(Level, bool), PackError> {
-    open(reader, 2)?;
+fn level_and_hold(reader: &mut Reader<'_>) -> Result<(Level, bool), PackError> {
+    expect_array(reader, 2)?;
     let level = u32::try_from(reader.unsigned()?).ok().map(Level).filter(|level| !level.is_first());
     let level = level.ok_or_else(|| PackError::Mismatch("the level is invalid".into()))?;
     Ok((level, reader.boolean()?))
 }
 
-fn voter(reader: &mut Reader<'_>) -> Result<Voter, PackError> {
-    open(reader, 3)?;
+fn read_voter(reader: &mut Reader<'_>) -> Result<Voter, PackError> {
+    expect_array(reader, 3)?;
     let id = NodeId(reader.unsigned()?);
     let addr = reader.str()?.to_owned();
-    Ok(Voter { id, addr, dir: dir(reader)? })
+    Ok(Voter { id, addr, dir: read_dir_id(reader)? })
 }

@@ -106,15 +106,15 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
 /// Merges the maps `body` and `more` into one map, in that order. An empty body is treated as an
 /// empty map.
 pub(in crate::wire) fn add_pair(body: &[u8], more: &[u8], out: &mut BytesMut) {
-    let (count, pairs) = pairs(body);
-    let (added, last) = self::pairs(more);
+    let (count, pairs) = map_entries(body);
+    let (added, last) = map_entries(more);
     put::map(out, count + added);
     out.put_slice(pairs);
     out.put_slice(last);
 }
 
 /// Returns the number of entries and their bytes. Our own bodies have at most 64 entries.
-fn pairs(map: &[u8]) -> (usize, &[u8]) {
+fn map_entries(map: &[u8]) -> (usize, &[u8]) {
     match map {
         [] => (0, &[]),
         [head @ 0x80..=0x8f, pairs @ ..] => (usize::from(head & 0x0f), pairs),
@@ -139,7 +139,7 @@ impl Filter {
         if self.id_part.as_deref().is_some_and(|part| text_search::IdPart::new(part).is_none()) {
             return Some("a partial id must be 4 to 31 hexadecimal digits".into());
         }
-        self.text.as_deref().and_then(text_search::fault).or_else(|| self.meta.fault())
+        self.text.as_deref().and_then(text_search::fault).or_else(|| self.meta.validation_error())
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
             }
             let whole = put_index(Index(7), &body);
             let Where { index } = named::decode("JOB", &whole).unwrap();
-            assert_eq!((index, pairs(&whole).0), (Some(Index(7)), usize::from(count) + 1));
+            assert_eq!((index, map_entries(&whole).0), (Some(Index(7)), usize::from(count) + 1));
         }
         let Where { index } = named::decode("JOB", &put_index(Index(1 << 40), b"")).unwrap();
         assert_eq!(index, Some(Index(1 << 40)));

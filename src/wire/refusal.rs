@@ -255,13 +255,13 @@ impl Refusal {
     }
 
     /// Returns the message, truncated for sending.
-    pub(crate) fn message_sent(&self) -> &str {
-        cut(&self.message, MESSAGE_BYTES_MAX)
+    pub(crate) fn truncated_message(&self) -> &str {
+        truncate(&self.message, MESSAGE_BYTES_MAX)
     }
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
-pub(crate) fn cut(text: &str, bytes_max: usize) -> &str {
+pub(crate) fn truncate(text: &str, bytes_max: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes_max)).unwrap_or(text)
 }
 
@@ -288,7 +288,7 @@ impl Serialize for Refusal {
         let written = Written {
             code: self.code.number(),
             name: self.code.as_str(),
-            message: self.message_sent(),
+            message: self.truncated_message(),
             unknown: self.unknown,
             retry_after_ms: self.retry_after_ms,
             leader: self.leader.as_ref(),

@@ -17,7 +17,7 @@ use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
-use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
+use crate::wire::error::{WireError, check_count, check_header, kind_name, unexpected_kind};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError};
 use crate::wire::health::Health;
 use crate::wire::lease_replies::{AckBody, LeasesBody, RegisteredBody};
@@ -143,7 +143,7 @@ impl Reply {
                 lines.truncate(count_fitting(lines.iter().map(line_bytes_max)));
                 Self::Log(lines)
             }
-            Self::Waited(results) => Self::Waited(waited_fitting(&results)),
+            Self::Waited(results) => Self::Waited(fit_wait_results(&results)),
             Self::Crons { mut crons, more } => {
                 let fit = count_fitting(crons.iter().map(cron_bytes_max));
                 let more = more || fit < crons.len();
@@ -204,7 +204,11 @@ impl Reply {
             Self::Usage(usage) => usage_bytes_max(usage),
             Self::Resources(workers) => workers
                 .iter()
-                .map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory() + it.selection().memory())
+                .map(|it| {
+                    ITEM_OVERHEAD_BYTES
+                        + 2 * it.offered.memory_bytes()
+                        + it.selection().memory_bytes()
+                })
                 .sum(),
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
             Self::FullOutput(output) => {
@@ -227,7 +231,7 @@ impl Reply {
     pub fn to_frame(&self, corr: u32) -> Frame {
         let body = if self.fits() { self.body() } else { self.clone().fitting().body() };
         if body.len() > BODY_BYTES_MAX {
-            return Self::Refused(self.too_large(body.len())).to_frame(corr);
+            return Self::Refused(self.too_large_error(body.len())).to_frame(corr);
         }
         Frame::new(self.kind(), corr, body)
     }
@@ -302,18 +306,18 @@ impl Reply {
         let body = &frame.body;
         match frame.kind {
             kind::PONG => named::decode(name, body).map(|Nothing {}| Self::Pong),
-            kind::SUBMITTED => fast_path::submitted(body)
+            kind::SUBMITTED => fast_path::decode_submitted(body)
                 .map_or_else(|| named::decode(name, body), Ok)
                 .map(Self::Submitted),
-            kind::SUBMITTED_BATCH => fast_path::submitted_batch(body)
-                .map_or_else(|| results(name, body), Ok)
+            kind::SUBMITTED_BATCH => fast_path::decode_submitted_batch(body)
+                .map_or_else(|| decode_results(name, body), Ok)
                 .map(Self::SubmittedBatch),
             kind::REGISTERED => named::decode(name, body).map(RegisteredBody::into_reply),
             kind::HEARTBEAT_ACK => named::decode(name, body).map(AckBody::into_reply),
             kind::LEASES => named::decode(name, body).map(LeasesBody::into_reply),
-            kind::UPDATED => done(name, body).map(Self::Updated),
-            kind::RETRIED => done(name, body).map(Self::Retried),
-            kind::PURGED => done(name, body).map(Self::Purged),
+            kind::UPDATED => decode_unit_results(name, body).map(Self::Updated),
+            kind::RETRIED => decode_unit_results(name, body).map(Self::Retried),
+            kind::PURGED => decode_unit_results(name, body).map(Self::Purged),
             kind::QUEUES => named::decode(name, body)
                 .map(|QueuesBody { queues, more }| Self::Queues { queues, more }),
             kind::QUEUE_CHANGED => named::decode(name, body).map(Self::QueueChanged),
@@ -336,11 +340,11 @@ impl Reply {
             kind::JOBS => named::decode(name, body)
                 .map(|JobsBody { jobs, more, after }| Self::Jobs { jobs, more, after }),
             kind::WAITED => {
-                let results: Vec<Result<Box<JobView>, Refusal>> = results(name, body)?;
+                let results: Vec<Result<Box<JobView>, Refusal>> = decode_results(name, body)?;
                 Ok(Self::Waited(results.into_iter().map(|item| item.map(|job| *job)).collect()))
             }
             kind::CANCELLED => {
-                let results: Vec<Result<StatusBody, Refusal>> = results(name, body)?;
+                let results: Vec<Result<StatusBody, Refusal>> = decode_results(name, body)?;
                 let results = results.into_iter().map(|item| item.map(|body| body.status));
                 Ok(Self::Cancelled(results.collect()))
             }
@@ -386,7 +390,7 @@ impl Reply {
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => reasons::read(name, body).map(Box::new).map(Self::ExplainedInDetail),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
-            _ => Err(not("a reply", frame)),
+            _ => Err(unexpected_kind("a reply", frame)),
         }
     }
 
@@ -455,7 +459,7 @@ impl Reply {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
             }
             Self::Waited(results) => {
-                let fitting = waited_fitting(results);
+                let fitting = fit_wait_results(results);
                 encode_results(&fitting, |job| job)
             }
             Self::Cancelled(results) => {
@@ -499,7 +503,7 @@ impl Reply {
         }
     }
 
-    fn too_large(&self, bytes: usize) -> Refusal {
+    fn too_large_error(&self, bytes: usize) -> Refusal {
         let is_read = matches!(
             self,
             Self::Pong
@@ -637,7 +641,7 @@ fn record_bytes_max(record: &JobRecord) -> usize {
 }
 
 fn usage_bytes_max(usage: &JobUsage) -> usize {
-    (1 + usage.attempts.len()) * ITEM_OVERHEAD_BYTES + usage.resources.memory()
+    (1 + usage.attempts.len()) * ITEM_OVERHEAD_BYTES + usage.resources.memory_bytes()
 }
 
 fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
@@ -656,29 +660,29 @@ fn line_bytes_max(line: &LogLine) -> usize {
 }
 
 /// Returns the result for an awaited job that a response has no room for.
-pub(crate) fn did_not_fit() -> Refusal {
+pub(crate) fn did_not_fit_error() -> Refusal {
     Refusal::exhausted("this job did not fit in the response: request it again", REMAINDER_RETRY_MS)
 }
 
 /// Returns the bytes that the jobs may take in a response to a wait for `count` jobs.
-fn waited_bytes_max(count: usize) -> usize {
+fn wait_bytes_max(count: usize) -> usize {
     // An error can have a full-length message and an address.
     LIST_BYTES_MAX.saturating_sub(count * 2 * ITEM_OVERHEAD_BYTES)
 }
 
 /// Returns by how many bytes these results of a wait can grow and still fit in one response.
 #[cfg(feature = "server")]
-pub(crate) fn waited_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
+pub(crate) fn wait_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
     let used: usize = results.iter().flatten().map(job_bytes_max).sum();
-    waited_bytes_max(results.len()).saturating_sub(used)
+    wait_bytes_max(results.len()).saturating_sub(used)
 }
 
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
-fn waited_fitting(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
-    let mut left = waited_bytes_max(results.len());
+fn fit_wait_results(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
+    let mut left = wait_bytes_max(results.len());
     let fitted = results.iter().map(|result| {
         let job = without_body(result.as_ref().map_err(Clone::clone)?);
-        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit)?;
+        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit_error)?;
         Ok(job)
     });
     fitted.collect()
@@ -752,7 +756,7 @@ pub(super) fn encode_results<'a, T, B: Serialize>(
     named::encode(&ResultsOut { results: results.collect() })
 }
 
-pub(super) fn results<T: DeserializeOwned>(
+pub(super) fn decode_results<T: DeserializeOwned>(
     name: &'static str,
     body: &[u8],
 ) -> Result<Vec<Result<T, Refusal>>, WireError> {
@@ -766,8 +770,11 @@ pub(super) fn results<T: DeserializeOwned>(
 }
 
 /// Decodes results whose `ok` is empty.
-fn done(name: &'static str, body: &[u8]) -> Result<Vec<Result<(), Refusal>>, WireError> {
-    let results: Vec<Result<Nothing, Refusal>> = results(name, body)?;
+fn decode_unit_results(
+    name: &'static str,
+    body: &[u8],
+) -> Result<Vec<Result<(), Refusal>>, WireError> {
+    let results: Vec<Result<Nothing, Refusal>> = decode_results(name, body)?;
     Ok(results.into_iter().map(|item| item.map(|Nothing {}| ())).collect())
 }
 

@@ -7,7 +7,7 @@ use crate::jobs::access::{By, KeyChange, Right};
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::change::Position;
 use crate::jobs::checkpoints::CheckpointWrite;
-use crate::jobs::checkpoints::limits::name_fault;
+use crate::jobs::checkpoints::limits::name_error;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
@@ -27,15 +27,17 @@ use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
     WorkerId,
 };
-use crate::wire::calls::{AnsweredBy, BEGINS, CHANGES, Call, Lane, ONCE, SIGNED, row};
+use crate::wire::calls::{
+    AnsweredBy, Call, IS_WRITE, Lane, NOT_IDEMPOTENT, RECORDS_CALLER, STARTS_WORK, row,
+};
 use crate::wire::consistency::Consistency;
 use crate::wire::crons::CronFilter;
-use crate::wire::error::{WireError, check_count, check_fault, not};
+use crate::wire::error::{WireError, check_count, check_valid, unexpected_kind};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
 use crate::wire::output::full::CHECKED_MAX;
-use crate::wire::output::relay::{ANSWER_BYTES_MAX, OutputAnswer};
+use crate::wire::output::relay::{OutputAnswer, RESPONSE_BYTES_MAX};
 use crate::wire::{kind, named};
 
 /// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
@@ -134,7 +136,7 @@ macro_rules! requests {
                         let derived::$name { $($field),+ } = named::decode(name, &frame.body)?;
                         Self::$name { $($field),+ }
                     })*
-                    _ => return Err(not("a request", frame)),
+                    _ => return Err(unexpected_kind("a request", frame)),
                 };
                 request.enforce_limits(name)?;
                 Ok(request)
@@ -511,7 +513,7 @@ impl Request {
 
     /// Builds the request that checks a job's needs, unless the job needs only one slot.
     #[cfg(feature = "server")]
-    pub(crate) fn checking_needs(job: &NewJob) -> Option<Self> {
+    pub(crate) fn for_needs_check(job: &NewJob) -> Option<Self> {
         let options = job.options.as_ref().filter(|options| !options.size().is_plain())?;
         let (queue, tags, size) = (job.queue.clone(), options.tags.clone(), options.size());
         let command = matches!(job.body, Body::Command(_));
@@ -546,49 +548,49 @@ impl Request {
         use kind as k;
         match self {
             // Writes.
-            Self::SubmitJob(_) => const { &row((k::SUBMIT_JOB, k::SUBMITTED), Leader, Proposals, Submit, CHANGES | BEGINS, "submit") },
-            Self::SubmitBatch(_) | Self::SubmitAtomic(_) => const { &row((k::SUBMIT_BATCH, k::SUBMITTED_BATCH), Leader, Proposals, Submit, CHANGES | BEGINS, "submit") },
-            Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, CHANGES | SIGNED, "close the batch of") },
-            Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, CHANGES | SIGNED, "cancel") },
+            Self::SubmitJob(_) => const { &row((k::SUBMIT_JOB, k::SUBMITTED), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
+            Self::SubmitBatch(_) | Self::SubmitAtomic(_) => const { &row((k::SUBMIT_BATCH, k::SUBMITTED_BATCH), Leader, Proposals, Submit, IS_WRITE | STARTS_WORK, "submit") },
+            Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, IS_WRITE | RECORDS_CALLER, "close the batch of") },
+            Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
-            Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
-            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry").since(Level::ORDERING) },
-            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "restart").since(Level::RESILIENCE) },
+            Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
+            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").since(Level::ORDERING) },
+            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").since(Level::RESILIENCE) },
             // Repeating the request could skip the job's next backoff too.
-            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "skip the delay of").since(Level::GROUPS) },
+            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").since(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
-            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "update").since(Level::PLACEMENT) },
-            Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
-            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, CHANGES | SIGNED, "prepare to purge").since(Level::RESILIENCE) },
-            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, CHANGES | SIGNED, "prepare to change").since(Level::RESILIENCE) },
-            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, CHANGES | SIGNED, "change the jobs").since(Level::RESILIENCE) },
-            Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
-            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue").since(Level::GROUPS) },
-            Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
+            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").since(Level::PLACEMENT) },
+            Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
+            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").since(Level::RESILIENCE) },
+            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").since(Level::RESILIENCE) },
+            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").since(Level::RESILIENCE) },
+            Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
+            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").since(Level::GROUPS) },
+            Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
-            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, CHANGES | ONCE | SIGNED, "forget worker").since(Level::RESILIENCE) },
-            Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
-            Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
-            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits").since(Level::ORDERING) },
+            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").since(Level::RESILIENCE) },
+            Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, IS_WRITE | RECORDS_CALLER, "add cron") },
+            Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change cron") },
+            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").since(Level::ORDERING) },
             // Reads.
             Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
             Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").since(Level::RESILIENCE) },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
-            Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
+            Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
             Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").since(Level::RESILIENCE) },
             Self::GetUsage { .. } => const { &row((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").since(Level::RESILIENCE) },
             Self::ListResources { .. } => const { &row((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").since(Level::RESILIENCE) },
             Self::CheckNeeds { .. } => const { &row((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").since(Level::RESILIENCE) },
-            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, BEGINS, "read the full output of").since(Level::RESILIENCE) },
+            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").since(Level::RESILIENCE) },
             Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
             Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").since(Level::GROUPS) },
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
-            Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, BEGINS, "watch") },
-            Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, BEGINS, "read the output of") },
-            Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, BEGINS, "read the output of") },
+            Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
+            Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
+            Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
             Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").since(Level::RESULTS) },
             Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").since(Level::RESULTS) },
             Self::ReadCheckpoints { fence: None, .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").since(Level::RESILIENCE) },
@@ -597,34 +599,34 @@ impl Request {
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
-            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, CHANGES | BEGINS, "register worker") },
+            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, IS_WRITE | STARTS_WORK, "register worker") },
             Self::Heartbeat { .. } => const { &row((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
-            Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, BEGINS, "reserve jobs for") },
-            Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
-            Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
-            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of").since(Level::GROUPS) },
-            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "leave a note on").since(Level::GROUPS) },
-            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, CHANGES, "write a checkpoint of").since(Level::RESILIENCE) },
-            Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
-            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of").since(Level::ORDERING) },
-            Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
-            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, BEGINS, "serve live output").since(Level::RESILIENCE) },
-            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, BEGINS, "read with the token of").since(Level::RESILIENCE) },
-            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, BEGINS, "check output files").since(Level::RESILIENCE) },
+            Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
+            Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
+            Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
+            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").since(Level::GROUPS) },
+            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").since(Level::GROUPS) },
+            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").since(Level::RESILIENCE) },
+            Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
+            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").since(Level::ORDERING) },
+            Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
+            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").since(Level::RESILIENCE) },
+            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").since(Level::RESILIENCE) },
+            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").since(Level::RESILIENCE) },
             // Tokens.
-            Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the tokens") },
+            Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
             Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
             // Nodes.
             Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
             Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
             Self::GetClusterStatus { local: true } | Self::GetHealth { local: true } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
             Self::ListLog { .. } => const { &row((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
-            Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS, "transfer leadership to node") },
+            Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
-            Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS | ONCE, "transfer leadership") },
-            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, CHANGES | BEGINS, "change the members").since(Level::MEMBERS) },
-            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level").since(Level::INTERRUPTIONS) },
-            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise").since(Level::INTERRUPTIONS) },
+            Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT, "transfer leadership") },
+            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").since(Level::MEMBERS) },
+            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").since(Level::INTERRUPTIONS) },
+            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").since(Level::INTERRUPTIONS) },
         }
     }
 
@@ -642,7 +644,7 @@ impl Request {
             }
             Self::UpdateJobs { ids, options, .. } => {
                 check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
-                check_fault(name, options.fault())?;
+                check_valid(name, options.validation_error())?;
             }
             Self::WaitJobs { ids, wait_ms } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -658,7 +660,7 @@ impl Request {
             }
             Self::ServeOutput { answer, wait_ms, .. } => {
                 let bytes = answer.as_ref().map_or(0, |answer| answer.bytes.len());
-                check_count(name, "bytes of output", bytes, ANSWER_BYTES_MAX)?;
+                check_count(name, "bytes of output", bytes, RESPONSE_BYTES_MAX)?;
                 let layout = answer.as_ref().and_then(|answer| answer.layout.as_ref());
                 let layout_bytes = layout.map_or(0, |layout| layout.as_bytes().len());
                 check_count(name, "bytes of layout", layout_bytes, bytes)?;
@@ -666,21 +668,21 @@ impl Request {
             }
             Self::ReadAsAttempt { wait_ms, .. } => *wait_ms = WAIT_MS_MAX.min(*wait_ms),
             Self::CheckNeeds { tags, need, .. } => {
-                check_fault(name, tags.fault().or(need.fault()))?
+                check_valid(name, tags.fault().or(need.validation_error()))?
             }
             Self::CheckOutputFiles { attempts, .. } => {
                 check_count(name, "attempts", attempts.len(), CHECKED_MAX)?;
             }
             Self::ReadCheckpoints { name: wanted, .. } => {
-                check_fault(name, wanted.as_deref().and_then(name_fault))?;
+                check_valid(name, wanted.as_deref().and_then(name_error))?;
             }
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
-            Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
-            Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
+            Self::ChangeQueue { change, .. } => check_valid(name, change.fault())?,
+            Self::ChangeGroupRules { change, .. } => check_valid(name, change.fault())?,
             Self::PreviewPurge { limits, queue, retain, .. } => {
                 let is_half = queue.is_some() != retain.is_some();
-                check_fault(name, is_half.then(|| "`queue` and `retain` need each other".into()))?;
-                check_fault(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
+                check_valid(name, is_half.then(|| "`queue` and `retain` need each other".into()))?;
+                check_valid(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
             }
             // The types of their fields limit these requests.
             Self::WhyJob { .. }
@@ -765,7 +767,7 @@ impl Request {
             }
             Self::ChangeKeys(change) => change.level(),
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
-            Self::ReportAttempts(reports) => AttemptReport::level_of(reports),
+            Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
             _ => self.call().level,
         }
     }

@@ -12,7 +12,7 @@ use crate::jobs::job::{Body, NewJob, Serves};
 use crate::types::{JobId, QueueName};
 use crate::wire::error::WireError;
 use crate::wire::message::{Code, Filter, Refusal, Reply, Request};
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 use crate::wire::{named, reads};
 
 /// A node writes `by` last, so the decoder searches only this many trailing bytes.
@@ -41,7 +41,7 @@ struct WireBy {
 pub(in crate::wire) fn append(by: &By, request: &Request, out: &mut BytesMut) {
     let body = request.to_frame(0).body;
     let by = WireBy {
-        name: cut(&by.name, TOKEN_NAME_BYTES_MAX).into(),
+        name: truncate(&by.name, TOKEN_NAME_BYTES_MAX).into(),
         token: by.token.filter(|id| id.is_token()),
         credential: by.token.filter(|id| !id.is_token()),
     };
@@ -61,14 +61,14 @@ pub(in crate::wire) fn with_by(
     let OnBehalf { by } = named::decode(name, body)?;
     Ok(match by {
         Some(WireBy { name, token, credential }) => {
-            let name = cut(&name, TOKEN_NAME_BYTES_MAX).into();
+            let name = truncate(&name, TOKEN_NAME_BYTES_MAX).into();
             Request::By { by: By { name, token: token.or(credential) }, request: Box::new(request) }
         }
         None => request,
     })
 }
 
-fn denied(text: String) -> Refusal {
+fn permission_denied(text: String) -> Refusal {
     Refusal::new(Code::PermissionDenied, text)
 }
 
@@ -89,7 +89,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
         }
         Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => match &new.serves {
             Serves::Commands if pass.commands && !pass.is_bound() => Ok(()),
-            Serves::Commands => Err(denied(no_commands(pass))),
+            Serves::Commands => Err(permission_denied(commands_denied_message(pass))),
             Serves::Payloads(queues) => {
                 queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
             }
@@ -121,7 +121,10 @@ pub(crate) fn check_role(pass: &Pass, needed: Right) -> Result<(), Refusal> {
         return Ok(());
     }
     let (is, role) = (pass.role.as_str(), needed.role().map_or("any", Role::as_str));
-    Err(denied(format!("{} has the role {is}, but this request needs the role {role}", pass.name)))
+    Err(permission_denied(format!(
+        "{} has the role {is}, but this request needs the role {role}",
+        pass.name
+    )))
 }
 
 /// Checks that `pass` may list jobs. A plain list of a batch's members needs no queue, and the jobs
@@ -135,19 +138,19 @@ pub(crate) fn check_list(
     match queue {
         None if is_member_list => Ok(()),
         None => check_queue(pass, None)
-            .map_err(|no| denied(format!("{}: specify a queue (--queue)", no.message))),
+            .map_err(|no| permission_denied(format!("{}: specify a queue (--queue)", no.message))),
         Some(_) => check_queue(pass, queue),
     }
 }
 
 fn check_job(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
     if matches!(job.body, Body::Command(_)) && !pass.commands {
-        return Err(denied(no_commands(pass)));
+        return Err(permission_denied(commands_denied_message(pass)));
     }
     check_queue(pass, Some(&job.queue))
 }
 
-fn no_commands(pass: &Pass) -> String {
+fn commands_denied_message(pass: &Pass) -> String {
     format!(
         "the token of {} does not allow commands: create a token with `raftq token add --commands`",
         pass.name
@@ -165,17 +168,17 @@ pub fn check_queue(pass: &Pass, queue: Option<&QueueName>) -> Result<(), Refusal
         pass.name,
         pass.queues_in_words()
     );
-    Err(denied(text))
+    Err(permission_denied(text))
 }
 
 /// Adds the caller's identity to a request that a node forwards. The leader then authorizes every
 /// write against the caller's credential, not the forwarding node's.
 #[must_use]
 pub fn signed(pass: &Pass, request: Request) -> Request {
-    let request = attributed(pass, request);
+    let request = with_caller(pass, request);
     let is_named = matches!(request, Request::By { .. });
     if !is_named && request.is_change() && pass.token.is_some() {
-        return on_behalf(pass, request);
+        return on_behalf_of(pass, request);
     }
     request
 }
@@ -183,7 +186,7 @@ pub fn signed(pass: &Pass, request: Request) -> Request {
 /// Adds the caller's identity where it is needed. Some log entries record the identity, and
 /// requests about a worker's own jobs need it too. Only an admin may send a request on behalf of
 /// another caller.
-pub(crate) fn attributed(pass: &Pass, request: Request) -> Request {
+pub(crate) fn with_caller(pass: &Pass, request: Request) -> Request {
     if matches!(request, Request::By { .. }) && pass.role == Role::Admin {
         return request;
     }
@@ -193,16 +196,16 @@ pub(crate) fn attributed(pass: &Pass, request: Request) -> Request {
     if !is_checked && (pass.name.is_empty() || !call.is_signed()) {
         return request;
     }
-    on_behalf(pass, request)
+    on_behalf_of(pass, request)
 }
 
-fn on_behalf(pass: &Pass, request: Request) -> Request {
+fn on_behalf_of(pass: &Pass, request: Request) -> Request {
     let by = By { name: Arc::clone(&pass.name), token: pass.token };
     Request::By { by, request: Box::new(request) }
 }
 
 /// Returns the error for an unknown job. A job outside the queues of a token gets the same error.
-pub(crate) fn no_job(id: JobId) -> Refusal {
+pub(crate) fn job_not_found(id: JobId) -> Refusal {
     Refusal::not_found(format!("no job {id}"))
 }
 
@@ -214,27 +217,33 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     }
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses need no filtering")]
     match reply {
-        Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
-        Reply::JobRecord(it) if !pass.is_for(&it.job.queue) => Reply::Refused(no_job(it.job.id)),
-        Reply::Usage(usage) if !pass.is_for(&usage.queue) => Reply::Refused(no_job(usage.id)),
-        Reply::Checkpoints(it) if !pass.is_for(&it.queue) => Reply::Refused(no_job(it.id)),
+        Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(job_not_found(job.id)),
+        Reply::JobRecord(it) if !pass.is_for(&it.job.queue) => {
+            Reply::Refused(job_not_found(it.job.id))
+        }
+        Reply::Usage(usage) if !pass.is_for(&usage.queue) => {
+            Reply::Refused(job_not_found(usage.id))
+        }
+        Reply::Checkpoints(it) if !pass.is_for(&it.queue) => Reply::Refused(job_not_found(it.id)),
         Reply::Workflow(it) => match it.queues.iter().position(|queue| !pass.is_for(queue)) {
             None => Reply::Workflow(it),
-            Some(0) => Reply::Refused(no_job(it.id)),
-            Some(_) => Reply::Refused(denied(format!(
+            Some(0) => Reply::Refused(job_not_found(it.id)),
+            Some(_) => Reply::Refused(permission_denied(format!(
                 "the token of {} is limited to {}, but this workflow has jobs in other queues",
                 pass.name,
                 pass.queues_in_words()
             ))),
         },
-        Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
-        Reply::ExplainedInDetail(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
+        Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(job_not_found(why.id)),
+        Reply::ExplainedInDetail(why) if !pass.is_for(&why.queue) => {
+            Reply::Refused(job_not_found(why.id))
+        }
         Reply::Waited(results) => {
             let seen = results.into_iter();
             let seen = seen.map(|it| {
-                it.and_then(
-                    |job| if pass.is_for(&job.queue) { Ok(job) } else { Err(no_job(job.id)) },
-                )
+                it.and_then(|job| {
+                    if pass.is_for(&job.queue) { Ok(job) } else { Err(job_not_found(job.id)) }
+                })
             });
             Reply::Waited(seen.collect())
         }

@@ -26,7 +26,7 @@ const AUTO: &str = "auto";
 /// `mem=auto` leaves a tenth of the memory to the system and to this process. It leaves at least
 /// this much, but at most half.
 const SPARE_BYTES_MIN: u64 = 128 << 20;
-const SPARE_PART: u64 = 10;
+const SPARE_DIVISOR: u64 = 10;
 
 /// The options that a node and a worker have for heavy commands.
 #[derive(Clone, Debug, Args)]
@@ -47,7 +47,7 @@ pub struct EquipmentArgs {
     output_dir: Option<PathBuf>,
 
     /// Disk space for full output. 0 keeps none.
-    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = keep_bytes)]
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_keep_bytes)]
     output_keep: u64,
 
     /// Restart this host's jobs at once after a reboot, instead of waiting for their leases.
@@ -65,7 +65,7 @@ impl Default for EquipmentArgs {
     }
 }
 
-fn keep_bytes(text: &str) -> Result<u64, String> {
+fn parse_keep_bytes(text: &str) -> Result<u64, String> {
     match values::size(text)? {
         1..KEEP_BYTES_MIN => Err("expected at least 1MiB, or 0 to keep no files".into()),
         bytes => Ok(bytes),
@@ -73,7 +73,7 @@ fn keep_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses `--slots`. `auto` counts the cores that the affinity mask and the cgroup's quota allow.
-pub(crate) fn slots(text: &str) -> Result<u32, String> {
+pub(crate) fn parse_slots(text: &str) -> Result<u32, String> {
     if text != AUTO {
         return text.parse().map_err(|_invalid| format!("expected a whole number, or {AUTO}"));
     }
@@ -83,13 +83,13 @@ pub(crate) fn slots(text: &str) -> Result<u32, String> {
 
 /// Returns the part of this process's memory limit that `mem=auto` offers, in whole MiB.
 fn offered_memory(limit_bytes: u64) -> String {
-    let spare = (limit_bytes / SPARE_PART).max(SPARE_BYTES_MIN).min(limit_bytes / 2);
+    let spare = (limit_bytes / SPARE_DIVISOR).max(SPARE_BYTES_MIN).min(limit_bytes / 2);
     format!("{}MiB", (limit_bytes - spare) >> 20)
 }
 
 impl EquipmentArgs {
     /// Parses `--resource`, and replaces `auto` with the given memory limit and GPUs.
-    fn declared(
+    fn declared_resources(
         &self,
         memory_bytes: Option<u64>,
         find_gpus: fn() -> Vec<String>,
@@ -111,11 +111,11 @@ impl EquipmentArgs {
                 Some(_) | None => flags.push(flag.clone()),
             }
         }
-        resources::declared(&flags)
+        resources::parse_declared(&flags)
     }
 
     /// Returns an error message if the options are invalid for a worker with this many slots.
-    pub(crate) fn fault(&self, slots: u32) -> Option<String> {
+    pub(crate) fn validation_error(&self, slots: u32) -> Option<String> {
         if slots == 0 && !self.resources.is_empty() {
             return Some("--resource needs slots: remove it, or raise --slots".into());
         }
@@ -123,7 +123,7 @@ impl EquipmentArgs {
             (!dir.is_dir()).then(|| format!("--output-dir {}: no such directory", dir.display()))
         });
         // The options are valid or not, whatever this host has.
-        let declared = self.declared(Some(1 << 30), || vec!["0".into()]);
+        let declared = self.declared_resources(Some(1 << 30), || vec!["0".into()]);
         declared.err().map(|why| format!("--resource: {why}")).or(missing.flatten())
     }
 
@@ -150,7 +150,7 @@ impl EquipmentArgs {
 
     /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
     /// `memory_bytes` is the most that this process and its commands may use together.
-    pub(crate) fn equip(
+    pub(crate) fn build_equipment(
         &self,
         worker: &WorkerId,
         is_named: bool,
@@ -187,7 +187,7 @@ impl EquipmentArgs {
             created.transpose()?;
         }
         Ok(Equipment {
-            resources: self.declared(memory_bytes, gpus::detect)?,
+            resources: self.declared_resources(memory_bytes, gpus::detect)?,
             selection: Selection::default(),
             files,
             is_never_cloned: self.never_cloned,
@@ -230,7 +230,9 @@ mod tests {
     fn auto_is_checked_like_any_declaration() {
         let fault = |flags: &[&str]| {
             let resources = flags.iter().map(ToString::to_string).collect();
-            EquipmentArgs { resources, ..EquipmentArgs::default() }.fault(1).unwrap_or_default()
+            EquipmentArgs { resources, ..EquipmentArgs::default() }
+                .validation_error(1)
+                .unwrap_or_default()
         };
         assert_eq!(fault(&["gpu=auto", "mem=auto"]), "");
         assert!(fault(&["gpu=auto", "gpu=0,1"]).contains("twice"));

@@ -60,12 +60,12 @@ impl FrameWriter {
         let background = writer.clone();
         thread::Builder::new()
             .name(thread_name.into())
-            .spawn(move || background.catch_up(&pipe))?;
+            .spawn(move || background.write_in_background(&pipe))?;
         Ok(writer)
     }
 
     /// Sends a frame. Returns `false` if the queue is full.
-    pub(super) fn offer(&self, value: &impl Serialize, queued_max: usize) -> io::Result<bool> {
+    pub(super) fn try_send(&self, value: &impl Serialize, queued_max: usize) -> io::Result<bool> {
         let frame = encode_frame(value)?;
         let mut queue = self.lock();
         if queue.frames.len() >= queued_max {
@@ -133,7 +133,7 @@ impl FrameWriter {
     }
 
     /// The background thread.
-    fn catch_up(&self, pipe: &File) {
+    fn write_in_background(&self, pipe: &File) {
         while self.wait_while(|queue| queue.pipe.is_some() && !queue.is_stalled).is_stalled {
             match retry_on_intr(|| poll(&mut [PollFd::new(pipe, PollFlags::OUT)], None)) {
                 Ok(_) => self.lock().write(),
@@ -205,16 +205,16 @@ mod tests {
         let writer = FrameWriter::spawn(pipe.into(), "test").unwrap();
         let large = "x".repeat(1_500_000);
         writer.defer(&"deferred", 2).unwrap();
-        assert!(writer.offer(&large, 2).unwrap());
-        assert!(writer.offer(&"queued", 2).unwrap());
-        assert!(!writer.offer(&"rejected", 2).unwrap());
+        assert!(writer.try_send(&large, 2).unwrap());
+        assert!(writer.try_send(&"queued", 2).unwrap());
+        assert!(!writer.try_send(&"rejected", 2).unwrap());
         let mut read = || read_frame::<String>(&mut reader).unwrap();
         for sent in ["deferred", &large, "queued"] {
             assert!(read().is_some_and(|text| text == sent));
         }
         writer.send(&"direct", 1).unwrap();
         writer.close();
-        assert!(writer.offer(&"late", 2).is_err());
+        assert!(writer.try_send(&"late", 2).is_err());
         assert_eq!((read().as_deref(), read()), (Some("direct"), None));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct ByteCounts {
 
 impl FreeSpace {
     /// Measures the file system that holds `path` (`statvfs(3)`).
-    pub(crate) fn of(path: &Path) -> io::Result<Self> {
+    pub(crate) fn measure(path: &Path) -> io::Result<Self> {
         let found = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         let counts = ByteCounts { total: bytes(found.f_blocks), free: bytes(found.f_bavail) };
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn file_system_that_reports_nothing_is_not_full() {
-        let space = FreeSpace::of(Path::new("/proc")).unwrap();
+        let space = FreeSpace::measure(Path::new("/proc")).unwrap();
         assert_eq!(space, FreeSpace { bytes: None, inodes: None });
         assert!(!space.lacks_inodes());
     }

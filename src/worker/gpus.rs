@@ -7,22 +7,25 @@ use crate::worker::job_variables::CUDA;
 use crate::worker::system_tool;
 
 /// Lists the GPUs that this process may use, in the order of the PCI bus.
-const LISTER: &str = "nvidia-smi";
+const NVIDIA_SMI: &str = "nvidia-smi";
 
 /// Names that look like those with a meaning, but are only counted.
 const MISSPELLINGS: [(&str, &str); 3] = [("gpus", GPU), ("memory", MEMORY), ("ram", MEMORY)];
 
 /// Returns the devices for `gpu=auto`. A host without any still runs other jobs.
 pub(super) fn detect() -> Vec<String> {
-    let (devices, why_none) = match inherited() {
+    let (devices, why_none) = match inherited_devices() {
         Some(devices) => (devices, format!("{CUDA} names no device")),
-        None => match system_tool::output(LISTER, &["-L"]) {
+        None => match system_tool::output(NVIDIA_SMI, &["-L"]) {
             // Its exit code is not 0 if one GPU of several is lost, so only its output counts.
             Ok(list) => {
                 let first = list.trim().lines().next().unwrap_or_default();
-                (listed(&list), format!("{LISTER} lists no device; it printed {first:?}"))
+                (
+                    parse_device_list(&list),
+                    format!("{NVIDIA_SMI} lists no device; it printed {first:?}"),
+                )
             }
-            Err(error) => (Vec::new(), format!("cannot run {LISTER}: {error}")),
+            Err(error) => (Vec::new(), format!("cannot run {NVIDIA_SMI}: {error}")),
         },
     };
     if devices.is_empty() {
@@ -32,7 +35,7 @@ pub(super) fn detect() -> Vec<String> {
 }
 
 /// Returns the devices to which this process is confined. CUDA stops at the first invalid one.
-fn inherited() -> Option<Vec<String>> {
+fn inherited_devices() -> Option<Vec<String>> {
     let list = env::var(CUDA).ok()?;
     Some(list.split(',').map(str::trim).take_while(|it| is_valid(it)).map(Into::into).collect())
 }
@@ -47,7 +50,7 @@ fn is_index(device: &str) -> bool {
 
 /// Parses lines such as `GPU 0: NAME (UUID: GPU-x)`, each followed by those of its MIG partitions.
 /// A partition replaces its GPU, and has no index.
-fn listed(list: &str) -> Vec<String> {
+fn parse_device_list(list: &str) -> Vec<String> {
     let mut devices: Vec<(&str, &str)> = Vec::new();
     for line in list.lines().map(str::trim) {
         let uuid = line.split_once("(UUID: ").map_or("", |(_, it)| it.trim_end_matches(')'));
@@ -63,13 +66,13 @@ fn listed(list: &str) -> Vec<String> {
 }
 
 /// Logs a warning for each declaration that is accepted, but would not work as its author expects.
-pub(super) fn warn_of_slips(resources: &Resources) {
-    for slip in slips(resources, inherited().as_deref()) {
+pub(super) fn warn_about_mistakes(resources: &Resources) {
+    for slip in likely_mistakes(resources, inherited_devices().as_deref()) {
         log::warn!("--resource {slip}");
     }
 }
 
-fn slips(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
+fn likely_mistakes(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
     let misspelt = MISSPELLINGS.into_iter().filter(|(name, _)| resources.get(name).is_some());
     let misspelt = misspelt.map(|(name, right)| {
         let effect = if right == GPU { CUDA } else { "memory limit" };
@@ -77,13 +80,14 @@ fn slips(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
             "{name} is only counted, so jobs get no {effect}: name it {right}, as in {right}=auto"
         )
     });
-    misspelt.chain(resources.get(GPU).and_then(|gpus| gpu_slip(gpus, inherited))).collect()
+    misspelt.chain(resources.get(GPU).and_then(|gpus| gpu_mistake(gpus, inherited))).collect()
 }
 
-fn gpu_slip(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
+fn gpu_mistake(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
     let devices = gpus.devices();
     if devices.is_empty() {
-        let right = inherited.map_or_else(|| spelling(&indexes(gpus.amount())), spelling);
+        let right =
+            inherited.map_or_else(|| format_devices(&indexes(gpus.amount())), format_devices);
         return Some(format!(
             "gpu={gpus} is only a count, so jobs get no {CUDA}: list the devices instead, as in \
              {right}"
@@ -93,7 +97,7 @@ fn gpu_slip(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
         return Some(format!(
             "gpu={gpus} is not valid in {CUDA}, which takes indexes or UUIDs, so jobs will find no \
              GPU: write {}",
-            spelling(&meant(devices).unwrap_or_default())
+            format_devices(&guess_intended(devices).unwrap_or_default())
         ));
     }
     let allowed = inherited?;
@@ -102,13 +106,13 @@ fn gpu_slip(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
         format!(
             "gpu={gpus} gives jobs devices outside this process's {CUDA}, because indexes count \
              all GPUs of the host: write {}",
-            spelling(allowed)
+            format_devices(allowed)
         )
     })
 }
 
 /// Guesses the indexes from PyTorch's `cuda:0`, from `gpu0`, or from Slurm's `MODEL:COUNT`.
-fn meant(devices: &[String]) -> Option<Vec<String>> {
+fn guess_intended(devices: &[String]) -> Option<Vec<String>> {
     let index = |device: &String| {
         let prefixes = ["cuda:", "gpu:", "gpu", "/dev/nvidia", "nvidia", ""];
         let rest = prefixes.into_iter().find_map(|it| device.strip_prefix(it))?;
@@ -124,7 +128,7 @@ fn indexes(count: u64) -> Vec<String> {
     (0..count).take_while(|_| count <= 16).map(|it| it.to_string()).collect()
 }
 
-fn spelling(devices: &[String]) -> String {
+fn format_devices(devices: &[String]) -> String {
     match devices {
         [] => "gpu=auto, or indexes such as gpu=0,1".into(),
         [one] => format!("gpu={one}, (with the comma) or gpu=auto"),
@@ -135,17 +139,17 @@ fn spelling(devices: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::resources::declared;
+    use crate::format::resources::parse_declared;
 
-    fn slip(flag: &str, inherited: Option<&[String]>) -> String {
-        slips(&declared(&[flag.into()]).unwrap(), inherited).concat()
+    fn mistake_for(flag: &str, inherited: Option<&[String]>) -> String {
+        likely_mistakes(&parse_declared(&[flag.into()]).unwrap(), inherited).concat()
     }
 
     #[test]
     fn declaration_is_valid_for_cuda_or_gets_the_right_spelling() {
         for flag in ["gpu=0,", "gpu=0,0", "gpu=0-1,4-5", "gpu=GPU-8a2f,MIG-77", "mem=1G", "fpga=a"]
         {
-            assert_eq!(slip(flag, None), "", "{flag}");
+            assert_eq!(mistake_for(flag, None), "", "{flag}");
         }
         for (flag, right) in [
             ("gpu=all", "gpu=auto"),
@@ -158,21 +162,21 @@ mod tests {
             ("memory=1G", "name it mem"),
             ("ram=1G", "name it mem"),
         ] {
-            assert!(slip(flag, None).contains(right), "{flag}: {}", slip(flag, None));
+            assert!(mistake_for(flag, None).contains(right), "{flag}: {}", mistake_for(flag, None));
         }
         let confined = ["2".to_owned(), "3".to_owned()];
-        assert!(slip("gpu=0,1", Some(&confined)).contains("write gpu=2,3 "));
-        assert!(slip("gpu=2", Some(&confined)).contains("as in gpu=2,3 "));
-        assert_eq!(slip("gpu=3,", Some(&confined)), "");
+        assert!(mistake_for("gpu=0,1", Some(&confined)).contains("write gpu=2,3 "));
+        assert!(mistake_for("gpu=2", Some(&confined)).contains("as in gpu=2,3 "));
+        assert_eq!(mistake_for("gpu=3,", Some(&confined)), "");
     }
 
     #[test]
     fn partitions_replace_their_gpu() {
         let whole = "GPU 0: NVIDIA A100 (UUID: GPU-a)\nGPU 1: NVIDIA A100 (UUID: GPU-b)\n";
-        assert_eq!(listed(whole), ["0", "1"]);
+        assert_eq!(parse_device_list(whole), ["0", "1"]);
         let parts =
             "  MIG 3g.20gb Device 0: (UUID: MIG-c)\n  MIG 3g.20gb Device 1: (UUID: MIG-d)\n";
-        assert_eq!(listed(&format!("{whole}{parts}")), ["GPU-a", "MIG-c", "MIG-d"]);
-        assert!(listed("No devices were found\n").is_empty());
+        assert_eq!(parse_device_list(&format!("{whole}{parts}")), ["GPU-a", "MIG-c", "MIG-d"]);
+        assert!(parse_device_list("No devices were found\n").is_empty());
     }
 }

@@ -20,7 +20,7 @@ use crate::worker::guard_protocol::{
     Configure, Event, Look, Measurement, Order, Prolong, Settings, read_event,
 };
 use crate::worker::huge_pages;
-use crate::worker::orphans::{Orphans, end_commands, end_survivors, record_guard_name};
+use crate::worker::orphans::{Orphans, end_survivors, kill_commands, record_guard_name};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
 
 /// This binary, even if its file has been replaced or removed.
@@ -53,7 +53,7 @@ pub enum FromGuard {
 pub struct Link {
     orders: FrameWriter,
     orders_max: usize,
-    looks: Sender<Look>,
+    output_reads: Sender<Look>,
     child: Arc<Mutex<Child>>,
     pid: Pid,
     name: String,
@@ -73,7 +73,7 @@ fn search_path(program: &Path) -> Option<OsString> {
 /// Returns the file to execute. For the current binary, returns the running image instead of the
 /// binary's path. An upgrade may have replaced the file, and a node and its guard must be the same
 /// release.
-fn file_of(program: &Path) -> &Path {
+fn executable_path(program: &Path) -> &Path {
     static OWN: OnceLock<Option<PathBuf>> = OnceLock::new();
     let own = OWN.get_or_init(|| env::current_exe().ok());
     if own.as_deref() == Some(program) { Path::new(OWN_EXECUTABLE) } else { program }
@@ -113,8 +113,8 @@ impl Link {
             end_survivors(notes);
             record_guard_name(notes, &name);
         }
-        let mut command = Command::new(file_of(program));
-        let variables = piped_variables::withhold(arguments, &mut command);
+        let mut command = Command::new(executable_path(program));
+        let variables = piped_variables::extract_variables(arguments, &mut command);
         // Remove the job variables, in case this node itself runs as a job.
         command
             .arg0(program)
@@ -132,14 +132,14 @@ impl Link {
             return Err(io::Error::other("the guard was started without its pipes"));
         };
         let child = Arc::new(Mutex::new(child));
-        let (looks, looking) = bounded(OUTPUT_REQUESTS_MAX);
+        let (output_reads, looking) = bounded(OUTPUT_REQUESTS_MAX);
         let (reading, orphans) =
             (Arc::clone(&child), Orphans { guard: pid, name: name.clone(), adopts });
         // If a thread fails to start, its pipe is dropped and the guard exits. If the reader thread
         // did not start, this function must reap the guard.
         let reader = thread::Builder::new().name("guard-reader".into()).spawn(move || {
             read_events(output, &deliver, &measured);
-            let how = end_guard(&reading, &orphans);
+            let how = kill_guard(&reading, &orphans);
             deliver(FromGuard::Gone { how });
         });
         if let Err(error) = reader {
@@ -152,7 +152,7 @@ impl Link {
         let orders = FrameWriter::spawn(input.into(), "guard-writer")?;
         let forwarding = orders.clone();
         let orders_max = ORDERS_PER_SLOT * slots + ORDERS_SPARE;
-        let link = Self { orders, orders_max, looks, child, pid, name };
+        let link = Self { orders, orders_max, output_reads, child, pid, name };
         if let Some(variables) = variables {
             link.orders.send(&variables, 1)?;
         }
@@ -169,7 +169,7 @@ impl Link {
     }
 
     /// Like [`Link::order`].
-    pub(super) fn prolong(&self, prolong: Prolong) {
+    pub(super) fn extend_lease(&self, prolong: Prolong) {
         self.send(&prolong);
     }
 
@@ -179,7 +179,7 @@ impl Link {
     }
 
     fn send(&self, order: &impl Serialize) {
-        let why = match self.orders.offer(order, self.orders_max) {
+        let why = match self.orders.try_send(order, self.orders_max) {
             Ok(true) => return,
             Ok(false) => "its queue is full".into(),
             Err(error) => error.to_string(),
@@ -190,7 +190,7 @@ impl Link {
 
     #[must_use]
     pub fn looks(&self) -> Sender<Look> {
-        self.looks.clone()
+        self.output_reads.clone()
     }
 
     /// Kills the guard. [`FromGuard::Gone`] follows once the guard's commands have exited too.
@@ -208,7 +208,7 @@ impl Link {
     ) -> impl FnOnce() -> Vec<Fence> + use<> {
         let (guard, name) = (self.pid, self.name.clone());
         move || {
-            end_commands(guard, &name, &commands);
+            kill_commands(guard, &name, &commands);
             commands.into_iter().map(|(fence, _)| fence).collect()
         }
     }
@@ -257,7 +257,7 @@ fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard), measured: &impl 
 }
 
 /// Kills the guard and all its processes after the guard's pipe has closed. Returns how it exited.
-fn end_guard(child: &Mutex<Child>, remains: &Orphans) -> String {
+fn kill_guard(child: &Mutex<Child>, remains: &Orphans) -> String {
     if let Err(error) = lock(child).kill() {
         log::debug!("cannot kill the guard: {error}");
     }
@@ -267,7 +267,7 @@ fn end_guard(child: &Mutex<Child>, remains: &Orphans) -> String {
     if let Err(error) = waitid(WaitId::Pid(remains.guard), options) {
         log::warn!("cannot wait for the guard: {error}");
     }
-    remains.end();
+    remains.kill();
     reap_guard(child)
 }
 

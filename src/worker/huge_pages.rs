@@ -45,7 +45,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    fn of_a_child(
+    fn setting_in_child(
         start: impl FnOnce(&mut Command) -> std::io::Result<std::process::Output>,
     ) -> String {
         let output =
@@ -55,19 +55,19 @@ mod tests {
 
     #[test]
     fn commands_have_huge_pages_and_this_process_does_not() {
-        let before = of_a_child(Command::output);
+        let before = setting_in_child(Command::output);
         assert!(before.ends_with("1\n"), "{before}");
         turn_off();
         assert!(transparent_huge_pages_are_disabled().unwrap());
-        assert!(of_a_child(Command::output).ends_with("0\n"));
-        assert_eq!(of_a_child(|command| with_original_setting(|| command.output())), before);
+        assert!(setting_in_child(Command::output).ends_with("0\n"));
+        assert_eq!(setting_in_child(|command| with_original_setting(|| command.output())), before);
         let after_another_start = |command: &mut Command| {
             with_original_setting(|| {
                 with_original_setting(|| ());
                 command.output()
             })
         };
-        assert_eq!(of_a_child(after_another_start), before);
+        assert_eq!(setting_in_child(after_another_start), before);
         assert!(transparent_huge_pages_are_disabled().unwrap(), "still");
     }
 }

@@ -33,14 +33,14 @@ use crate::wire::message::{Code, Refusal, Reply, Request};
 /// Maximum open connections. More are closed immediately.
 const CONNECTIONS_MAX: usize = 512;
 
-const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection is closed if its command does not read a response within this time.
-const WRITE_TIME: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of a request to the cluster, in addition to its wait. A client must get a response
 /// within 5.5 s (`wire-spec.md` §9).
-const CALL_TIME: Duration = Duration::from_millis(4800);
+const CALL_TIMEOUT: Duration = Duration::from_millis(4800);
 
 /// The pause after `accept` fails, for example for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -143,7 +143,7 @@ impl Server {
 
     /// Serves requests one at a time until the command disconnects.
     async fn serve(&self, stream: TcpStream) -> Result<(), FrameError> {
-        let greeted = timeout(HANDSHAKE_TIME, self.greet(stream)).await;
+        let greeted = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await;
         let Some((mut frames, attempt)) = greeted.map_err(io::Error::other)?? else {
             return Ok(());
         };
@@ -158,13 +158,13 @@ impl Server {
             // Without a leader hint, the client never tries a node, which would reject its token.
             let refused = |no| Reply::Refused(Refusal { leader: None, ..no }).to_frame(0);
             let response = Frame { corr: frame.corr, ..response.unwrap_or_else(refused) };
-            timeout(WRITE_TIME, frames.send(response)).await.map_err(io::Error::other)??;
+            timeout(WRITE_TIMEOUT, frames.send(response)).await.map_err(io::Error::other)??;
         }
         Ok(())
     }
 
     /// Performs the handshake. Returns `None` if the caller was rejected.
-    async fn greet(
+    async fn handshake(
         &self,
         mut stream: TcpStream,
     ) -> Result<Option<(Frames, (JobId, Fence))>, FrameError> {
@@ -243,7 +243,7 @@ impl Server {
 
     async fn call(&self, request: Request) -> Result<Reply, Refusal> {
         let wait = Duration::from_millis(request.wait_ms().unwrap_or(0));
-        let reply = self.client.call(request, CallOptions::timeout(wait + CALL_TIME)).await;
+        let reply = self.client.call(request, CallOptions::timeout(wait + CALL_TIMEOUT)).await;
         reply.map_err(|error| Refusal::from(&error))
     }
 }

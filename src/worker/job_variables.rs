@@ -28,7 +28,7 @@ const FAILED_JOB: &str = "RAFTQ_FAILED_JOB";
 pub(super) const CREDENTIALS: [&str; 3] = ["RAFTQ_JOB_TOKEN", "RAFTQ_JOB_ADDR", "RAFTQ_LOCAL_AUTH"];
 
 /// Returns the variables of a job.
-pub(super) fn of(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String, String> {
+pub(super) fn for_job(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     for (name, value) in meta.iter() {
         let suffix: String = variable_suffix(name).collect();
@@ -46,7 +46,7 @@ pub(super) fn of(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String,
 }
 
 /// Returns the variables for what an attempt has received.
-pub(super) fn of_grant(slots: Option<u32>, resources: &Resources) -> Vec<(String, String)> {
+pub(super) fn for_grant(slots: Option<u32>, resources: &Resources) -> Vec<(String, String)> {
     let variable = |name: &str| format!("{RESOURCE_PREFIX}{}", name.to_ascii_uppercase());
     let mut variables: Vec<_> =
         resources.iter().map(|(name, it)| (variable(name), it.to_string())).collect();
@@ -70,7 +70,7 @@ pub(super) fn hide_devices(variables: &mut BTreeMap<String, String>, offered: &R
     }
 }
 
-/// Returns the slots that [`of_grant`] has recorded.
+/// Returns the slots that [`for_grant`] has recorded.
 pub(super) fn slots_of(variables: &BTreeMap<String, String>) -> u32 {
     variables.get(SLOTS).and_then(|slots| slots.parse().ok()).unwrap_or(1)
 }
@@ -102,7 +102,7 @@ mod tests {
             slot_ms: crate::types::Millis(0),
             failed_job: Some(crate::types::JobId([6; 16])),
         };
-        let variables = of(&meta, Some(&cron));
+        let variables = for_job(&meta, Some(&cron));
         assert_eq!(variables.len(), 4);
         assert!(variables.keys().all(|name| is_job_specific(OsStr::new(name))));
         assert!(!is_job_specific(OsStr::new("RAFTQ_SLOTS")));
@@ -111,6 +111,6 @@ mod tests {
     #[test]
     fn baggage_sets_the_variable_of_opentelemetry() {
         let meta: Metadata = [("baggage", "tenant=ada")].into_iter().collect();
-        assert_eq!(of(&meta, None)["BAGGAGE"], "tenant=ada");
+        assert_eq!(for_job(&meta, None)["BAGGAGE"], "tenant=ada");
     }
 }

@@ -37,7 +37,7 @@ pub struct Live(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// `None` while there is no guard.
-    looks: Option<Sender<Look>>,
+    output_reads: Option<Sender<Look>>,
     last_ticket: u64,
     waiting: BTreeMap<u64, channel::Sender<Option<Piece>>>,
 }
@@ -50,19 +50,19 @@ impl Live {
     /// Sends later reads to this guard.
     pub(super) fn attach(&self, link: &Link) {
         let mut state = self.state();
-        state.looks = Some(link.looks());
+        state.output_reads = Some(link.looks());
         state.waiting.clear();
     }
 
     /// Handles the guard's exit. Waiting readers get `Seen::Unknown`.
     pub(super) fn detach(&self) {
         let mut state = self.state();
-        state.looks = None;
+        state.output_reads = None;
         state.waiting.clear();
     }
 
     /// Passes the guard's response to its reader, if the reader is still waiting.
-    pub(super) fn seen(&self, ticket: u64, piece: Option<Piece>) {
+    pub(super) fn deliver_response(&self, ticket: u64, piece: Option<Piece>) {
         let waiting = self.state().waiting.remove(&ticket);
         if let Some(waiting) = waiting
             && waiting.try_send(piece).is_err()
@@ -75,7 +75,7 @@ impl Live {
     pub async fn look(&self, job: JobId, fence: Fence, from: u64, wait: Duration) -> Seen {
         let (ticket, answer) = {
             let mut state = self.state();
-            let Some(looks) = state.looks.clone() else { return Seen::Unknown };
+            let Some(looks) = state.output_reads.clone() else { return Seen::Unknown };
             state.last_ticket += 1;
             let ticket = state.last_ticket;
             let until = Moment::now().after(wait);
@@ -88,7 +88,7 @@ impl Live {
             state.waiting.insert(ticket, answer);
             (ticket, answered)
         };
-        let ticket = Ticket { live: self, ticket };
+        let ticket = ReadGuard { live: self, ticket };
         // The guard sends nothing on timeout. Even a read with no wait must allow time for the
         // guard to respond.
         let wait = if wait.is_zero() { GUARD_TIMEOUT } else { wait };
@@ -103,12 +103,12 @@ impl Live {
 }
 
 /// Removes a reader from `waiting` on drop, even if the read is cancelled.
-struct Ticket<'a> {
+struct ReadGuard<'a> {
     live: &'a Live,
     ticket: u64,
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
         self.live.state().waiting.remove(&self.ticket);
     }

@@ -28,7 +28,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const LATE_SCANS_MAX: u32 = 8;
 
 /// Maximum interval between scans.
-const STEP: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
+const SCAN_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 
 /// This file in the data directory holds the last guard's name, as 16 hex digits and a newline. The
 /// file is not synced, because no process survives a power failure.
@@ -49,12 +49,12 @@ pub(super) struct Orphans {
 
 impl Orphans {
     /// Kills the orphans and waits up to [`KILL_TIMEOUT`] for them to exit.
-    pub(super) fn end(&self) {
-        end_all(|pid| self.has(pid));
+    pub(super) fn kill(&self) {
+        kill_all(|pid| self.contains(pid));
     }
 
     /// Returns whether `pid` is a live orphan. Reaps adopted zombies.
-    fn has(&self, pid: Pid) -> bool {
+    fn contains(&self, pid: Pid) -> bool {
         if pid == self.guard {
             return false;
         }
@@ -67,18 +67,18 @@ impl Orphans {
             return false;
         }
         let in_session = stat.session == self.guard.as_raw_pid();
-        adopted || in_session || proc::is_below(pid, &self.name)
+        adopted || in_session || proc::descends_from(pid, &self.name)
     }
 }
 
 /// Kills the processes of some commands of a live guard, and waits up to [`KILL_TIMEOUT`]. A
 /// command's pid is also the id of its process group.
-pub(super) fn end_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u32>)]) {
+pub(super) fn kill_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u32>)]) {
     let fences: BTreeSet<Fence> = commands.iter().map(|(fence, _)| *fence).collect();
     let groups = commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect_set();
-    end_all(|pid| {
+    kill_all(|pid| {
         let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
-        match proc::fence_below(pid, name) {
+        match proc::fence_in_guard(pid, name) {
             Some(fence) => fences.contains(&fence),
             None => stat.session == guard.as_raw_pid() && groups.contains(&stat.group),
         }
@@ -87,7 +87,7 @@ pub(super) fn end_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u3
 
 /// Returns a warning if `pidfd_open` is unavailable. The check makes a real call, because the
 /// kernel version does not reveal backports or seccomp filters.
-pub(super) fn kernel_fault() -> Option<String> {
+pub(super) fn kernel_warning() -> Option<String> {
     let error =
         pidfd_open(getpid(), PidfdFlags::empty()).err().filter(|error| is_missing(*error))?;
     Some(format!(
@@ -102,15 +102,15 @@ fn is_missing(error: Errno) -> bool {
 
 /// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
 /// killed processes, or `None` if some are still alive.
-fn end_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
-    end_all_by(Moment::now().after(KILL_TIMEOUT), has)
+fn kill_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
+    kill_all_by(Moment::now().after(KILL_TIMEOUT), has)
 }
 
 /// On an overloaded host, one scan can outlast the deadline. It must still kill what it has found.
-fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
+fn kill_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
     let (mut killed, mut late_scans) = (BTreeSet::new(), 0);
     loop {
-        let found: Vec<_> = proc::all().into_iter().filter(|pid| has(*pid)).collect();
+        let found: Vec<_> = proc::all_pids().into_iter().filter(|pid| has(*pid)).collect();
         if found.is_empty() {
             return Some(killed.len());
         }
@@ -140,7 +140,7 @@ fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
         }
         // Scan again when the last process has exited. Without a pidfd, this only sleeps.
         let mut exit: Vec<_> = last.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
-        if let Err(error) = poll(&mut exit, Some(&STEP)) {
+        if let Err(error) = poll(&mut exit, Some(&SCAN_INTERVAL)) {
             log::debug!("cannot wait for a killed process: {error}");
         }
     }
@@ -154,15 +154,15 @@ fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
 /// On a node that has slots, [`crate::worker::guard_link::Link::open`] makes the call. The search
 /// misses a process that has changed both its mark and its environment.
 pub fn end_survivors(notes: &Path) {
-    disown_copy(notes);
+    remove_copied_record(notes);
     if notes.join(NOTE).exists() && !kill_survivors(notes) {
-        secret_file::forget(notes);
+        secret_file::remove(notes);
     }
 }
 
 /// Removes the guard's record from a copied directory. That guard belongs to the original, which
 /// may still be running commands on this host.
-pub(super) fn disown_copy(notes: &Path) {
+pub(super) fn remove_copied_record(notes: &Path) {
     if secret_file::is_copy(notes) {
         let _was_missing = std::fs::remove_file(notes.join(NOTE)).is_err();
     }
@@ -189,7 +189,7 @@ pub(super) fn kill_survivors(notes: &Path) -> bool {
     // This node may itself be a descendant of that guard.
     let own = getpid();
     let lives = |pid| proc::stat(pid).is_some_and(|stat| !stat.zombie);
-    let count = end_all(|pid| pid != own && proc::is_below(pid, name) && lives(pid));
+    let count = kill_all(|pid| pid != own && proc::descends_from(pid, name) && lives(pid));
     if let Some(count @ 1..) = count {
         log::warn!("killed {count} processes that were still running from the node's previous run");
     }
@@ -208,7 +208,7 @@ pub(super) fn record_guard_name(notes: &Path, name: &str) {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
         log::warn!("cannot write {}: {error}", path.display());
-        secret_file::forget(notes);
+        secret_file::remove(notes);
     }
 }
 
@@ -223,7 +223,7 @@ mod tests {
         let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
         let own = Pid::from_child(&child);
         // The child matches even as a zombie, like a process that cannot exit.
-        assert_eq!(end_all_by(Moment(0), |pid| pid == own), None);
+        assert_eq!(kill_all_by(Moment(0), |pid| pid == own), None);
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
     }
 

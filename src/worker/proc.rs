@@ -94,7 +94,7 @@ fn parse_stat(text: &[u8]) -> Option<Stat> {
 }
 
 /// Returns the live processes of the trees below `roots`, within [`WALK_THREADS_MAX`].
-pub(super) fn trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, Stat)> {
+pub(super) fn process_trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, Stat)> {
     let (mut open, mut found) = (VecDeque::from_iter(roots), Vec::new());
     let mut threads_left = WALK_THREADS_MAX;
     while let Some(pid) = open.pop_front().filter(|_| threads_left > 0) {
@@ -112,25 +112,25 @@ pub(super) fn trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, Stat)> {
 /// Returns the fence of the command that a process descends from. Uses the process's mark if this
 /// guard set it. Otherwise uses the process's initial environment.
 pub(super) fn fence_of(pid: Pid) -> Option<Fence> {
-    let marked = Mark::of(pid).filter(|mark| mark.guard == own_number());
+    let marked = Mark::read(pid).filter(|mark| mark.guard == own_guard_number());
     marked.map(|mark| mark.fence).or_else(|| parse_fence(&environ(pid)?))
 }
 
 /// Returns the number of the current guard, which is this process or its ancestor.
-pub(super) fn own_number() -> u64 {
-    process_mark::number(&env::var(ENV_GUARD).unwrap_or_default())
+pub(super) fn own_guard_number() -> u64 {
+    process_mark::guard_number(&env::var(ENV_GUARD).unwrap_or_default())
 }
 
 /// Returns whether a process descends from `guard`, according to its mark or environment.
-pub(super) fn is_below(pid: Pid, guard: &str) -> bool {
-    Mark::of(pid).is_some_and(|mark| mark.guard == process_mark::number(guard))
+pub(super) fn descends_from(pid: Pid, guard: &str) -> bool {
+    Mark::read(pid).is_some_and(|mark| mark.guard == process_mark::guard_number(guard))
         || environ(pid)
             .is_some_and(|environ| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
 }
 
 /// Returns the fence of the command of `guard` that a process descends from.
-pub(super) fn fence_below(pid: Pid, guard: &str) -> Option<Fence> {
-    let marked = Mark::of(pid).filter(|mark| mark.guard == process_mark::number(guard));
+pub(super) fn fence_in_guard(pid: Pid, guard: &str) -> Option<Fence> {
+    let marked = Mark::read(pid).filter(|mark| mark.guard == process_mark::guard_number(guard));
     marked.map(|mark| mark.fence).or_else(|| {
         let environ = environ(pid)?;
         parse_fence(&environ).filter(|_| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
@@ -234,11 +234,11 @@ fn read_children(path: impl AsRef<Path>, children: &mut Vec<Pid>) -> io::Result<
 /// For kernels built without `CONFIG_PROC_CHILDREN`.
 fn children_by_scan(parent: Pid) -> Vec<Pid> {
     let ours = |pid: &Pid| stat(*pid).is_some_and(|stat| stat.parent == parent.as_raw_pid());
-    all().into_iter().filter(ours).collect()
+    all_pids().into_iter().filter(ours).collect()
 }
 
 /// Returns every visible process on the host.
-pub(super) fn all() -> Vec<Pid> {
+pub(super) fn all_pids() -> Vec<Pid> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())

@@ -17,7 +17,7 @@ use rustix::process::{getpid, set_child_subreaper};
 
 use crate::client::clock;
 use crate::client::error::Error;
-use crate::client::worker_protocol::{Profile, Runs, Source, Timing};
+use crate::client::worker_protocol::{JobSource, Profile, RunnerKind, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::MEMORY;
@@ -33,7 +33,7 @@ use crate::worker::guard_link::{FromGuard, Link};
 use crate::worker::guard_protocol::{Event, Measurement, Order, Settings, Start};
 use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
-use crate::worker::orphans::kernel_fault;
+use crate::worker::orphans::kernel_warning;
 use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
 use crate::worker::supervisor::saved_reports;
@@ -148,11 +148,11 @@ enum Message {
 impl Runner {
     /// Starts the guard and the worker's task. Fails with `InvalidInput` if `slots` is 0.
     pub fn start(config: Config, jobs: Jobs, host: impl Host) -> io::Result<Self> {
-        Self::start_equipped(config, Equipment::default(), jobs, host)
+        Self::start_with_equipment(config, Equipment::default(), jobs, host)
     }
 
     /// Like [`Runner::start`], for a worker with resources and output files.
-    pub(crate) fn start_equipped(
+    pub(crate) fn start_with_equipment(
         config: Config,
         equipment: Equipment,
         jobs: Jobs,
@@ -181,33 +181,33 @@ impl Runner {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "slots must be at least 1"));
         }
         tasks::reserve_threads(BLOCKING_THREADS)?;
-        kernel_fault().inspect(|fault| log::warn!("{fault}"));
+        kernel_warning().inspect(|fault| log::warn!("{fault}"));
         if config.adopts {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
         let Equipment { resources, selection, files, is_never_cloned } = equipment;
-        let process = process_secret::obtain(config.notes.as_deref(), is_never_cloned);
+        let process = process_secret::obtain_secret(config.notes.as_deref(), is_never_cloned);
         if process.is_none() && !selection.is_empty() {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
         }
-        gpus::warn_of_slips(&resources);
+        gpus::warn_about_mistakes(&resources);
         let cgroups = cgroup::prepare(config.slots, resources.get(MEMORY).is_some());
         let link = open_link(&config, &files, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
             Feed::Jobs(Jobs::Commands(notices)) => {
                 tasks::spawn(forward(notices, inbox.clone()));
-                (Serves::Commands, Source::Replica, None, None)
+                (Serves::Commands, JobSource::Replica, None, None)
             }
             Feed::Jobs(Jobs::Payloads { queues, exec }) => {
-                (Serves::Payloads(queues), Source::LongPoll, Some(exec), None)
+                (Serves::Payloads(queues), JobSource::LongPoll, Some(exec), None)
             }
             Feed::PolledCommands(prepare) => {
-                (Serves::Commands, Source::LongPoll, None, Some(prepare))
+                (Serves::Commands, JobSource::LongPoll, None, Some(prepare))
             }
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
-        let (runs, timing) = (Runs::Commands, Timing::default());
+        let (runs, timing) = (RunnerKind::Commands, Timing::default());
         let profile = Profile {
             worker,
             serves,
@@ -343,7 +343,7 @@ impl Driver {
             waiting.take(INBOX_MAX).for_each(|message| self.handle_message(message));
             let actions = self.supervisor.step(Moment::now());
             status.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
-            status.running.store(self.supervisor.running(), Ordering::Relaxed);
+            status.running.store(self.supervisor.occupied_slots(), Ordering::Relaxed);
             self.configure_guard();
             actions.into_iter().for_each(|action| self.execute(action));
             if let Some(report) = self.supervisor.stop_report() {
@@ -413,10 +413,10 @@ impl Driver {
 
     fn execute(&mut self, action: Action) {
         match action {
-            Action::Call { ask, request, timeout } => {
+            Action::Call { tag, request, timeout } => {
                 let call = self.host.call(request, timeout);
                 self.deliver_when_ready(
-                    call.map(move |answer| Message::Input(Input::Answer(ask, answer))),
+                    call.map(move |answer| Message::Input(Input::Response(tag, answer))),
                 );
             }
             Action::Order(mut order) => {
@@ -440,7 +440,9 @@ impl Driver {
                     Message::Started(of, open_link(&config, &files, of, inbox))
                 }));
             }
-            Action::Prolong(prolong) => self.link.iter().for_each(|link| link.prolong(prolong)),
+            Action::ExtendLease(prolong) => {
+                self.link.iter().for_each(|link| link.extend_lease(prolong))
+            }
             Action::KillCommands(commands) => {
                 if let Some(kill) = self.link.as_ref().map(|link| link.killer(commands)) {
                     self.deliver_when_ready(
@@ -449,7 +451,7 @@ impl Driver {
                 }
             }
             Action::KillGuard => self.link.iter().for_each(Link::kill),
-            Action::Keep(reports) => self.save_reports(reports),
+            Action::SaveReports(reports) => self.save_reports(reports),
         }
     }
 
@@ -498,11 +500,13 @@ fn open_link(
             let _has_stopped =
                 own_inbox.send_blocking(Message::Input(Input::Measured(fence, usage)));
         }
-        Measurement::FileCreated => files.note_new_file(),
+        Measurement::FileCreated => files.notify_new_file(),
     };
     let deliver = move |from| {
         match from {
-            FromGuard::Event(Event::Seen { ticket, piece }) => return live.seen(ticket, piece),
+            FromGuard::Event(Event::Seen { ticket, piece }) => {
+                return live.deliver_response(ticket, piece);
+            }
             FromGuard::Gone { .. } => live.detach(),
             FromGuard::Event(_) => {}
         }

@@ -8,13 +8,13 @@ use futures::future::BoxFuture;
 use crate::client::worker::output_server::OutputSource;
 use crate::wire::message::WAIT_MS_MAX;
 use crate::wire::output::full::Chunk;
-use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
+use crate::wire::output::relay::{Found, OutputAnswer, OutputRead, RESPONSE_BYTES_MAX};
 use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
 use crate::worker::guard_protocol::Piece;
 use crate::worker::live_output::{Live, Seen};
 use crate::worker::output_files::OutputFiles;
 
-const _: () = assert!(PIECE_BYTES_MAX <= ANSWER_BYTES_MAX);
+const _: () = assert!(PIECE_BYTES_MAX <= RESPONSE_BYTES_MAX);
 
 /// The guard's buffers and the output files.
 pub(crate) struct ServedOutput {
@@ -26,11 +26,11 @@ impl ServedOutput {
     async fn read_full(&self, read: &OutputRead) -> OutputAnswer {
         match self.files.read(&self.live, (read.job, read.fence), read.from).await {
             Ok(Chunk { from, bytes, layout }) => {
-                OutputAnswer { from, bytes, layout, ..read.answer(Found::Output) }
+                OutputAnswer { from, bytes, layout, ..read.empty_response(Found::Output) }
             }
             Err(error) => {
                 log::warn!("cannot read the output of job {}: {error}", read.job);
-                read.answer(Found::Busy)
+                read.empty_response(Found::Busy)
             }
         }
     }
@@ -43,10 +43,10 @@ impl ServedOutput {
         };
         match seen {
             Seen::Piece(Piece { attempt, from, bytes, over }) => {
-                OutputAnswer { attempt, from, bytes, over, ..read.answer(Found::Output) }
+                OutputAnswer { attempt, from, bytes, over, ..read.empty_response(Found::Output) }
             }
-            Seen::Nothing | Seen::Unknown => read.answer(Found::Nothing),
-            Seen::Busy => read.answer(Found::Busy),
+            Seen::Nothing | Seen::Unknown => read.empty_response(Found::Nothing),
+            Seen::Busy => read.empty_response(Found::Busy),
         }
     }
 }

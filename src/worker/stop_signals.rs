@@ -12,11 +12,11 @@ use crate::worker::clock::Moment;
 
 /// Two stop signals within this time count as one. GNU `timeout` sends two: first to its child, and
 /// then to its whole process group.
-const ECHO_TIME: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// Replaces `ECHO_TIME` when the parent is raftq's own init process. If every process in a
+/// Replaces `DEBOUNCE` when the parent is raftq's own init process. If every process in a
 /// container is signalled, the signal arrives twice, because process 1 also forwards it.
-const INIT_ECHO_TIME: Duration = Duration::from_millis(500);
+const INIT_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Starts a thread that passes SIGTERM, SIGINT and SIGHUP to `handle`.
 pub(crate) fn listen(handle: impl FnMut(i32) + Send + 'static) -> Result<(), String> {
@@ -31,7 +31,7 @@ pub(crate) fn listen(handle: impl FnMut(i32) + Send + 'static) -> Result<(), Str
 fn debounced(signals: &mut Signals) -> impl Iterator<Item = i32> {
     let is_this_program = || fs::read_link("/proc/1/exe").ok() == std::env::current_exe().ok();
     let has_init = getppid().is_some_and(|parent| parent.is_init()) && is_this_program();
-    let echo_time = if has_init { INIT_ECHO_TIME } else { ECHO_TIME };
+    let echo_time = if has_init { INIT_DEBOUNCE } else { DEBOUNCE };
     let mut first = None;
     signals.forever().filter(move |signal| match first {
         _ if *signal == SIGHUP => true,

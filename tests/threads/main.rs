@@ -46,7 +46,7 @@ mod tasks {
     pub(crate) struct Pool;
 
     impl Pool {
-        pub(crate) const fn starting_with(_name: &str, _start: Start) -> Self {
+        pub(crate) const fn with_spawner(_name: &str, _start: Start) -> Self {
             Self
         }
     }

@@ -52,7 +52,7 @@ pub(crate) fn job(number: u64, queue: &str, options: Options) -> NewJob {
     }
 }
 
-pub(crate) fn after(others: impl IntoIterator<Item = u64>) -> Options {
+pub(crate) fn options_after(others: impl IntoIterator<Item = u64>) -> Options {
     Options { after: JobIds::new(others.into_iter().map(id)), ..Options::default() }
 }
 
@@ -83,7 +83,7 @@ impl Fixture {
     }
 
     /// Creates a state in which these jobs have been submitted.
-    pub(crate) fn with(jobs: impl IntoIterator<Item = NewJob>) -> Self {
+    pub(crate) fn with_jobs(jobs: impl IntoIterator<Item = NewJob>) -> Self {
         let mut fixture = Self::new();
         fixture.submit(jobs);
         fixture
@@ -97,7 +97,12 @@ impl Fixture {
     }
 
     /// Registers a worker and assigns jobs to it.
-    pub(crate) fn run(&mut self, number: u64, slots: u32, jobs: impl IntoIterator<Item = u64>) {
+    pub(crate) fn start_jobs(
+        &mut self,
+        number: u64,
+        slots: u32,
+        jobs: impl IntoIterator<Item = u64>,
+    ) {
         self.apply(Command::RegisterWorker(registration(number, 1, slots)));
         let pair = |job| Pair { job: id(job), worker: worker(number), incarnation: Incarnation(1) };
         let pairs: Vec<Pair> = jobs.into_iter().map(pair).collect();
@@ -112,7 +117,7 @@ impl Fixture {
 }
 
 /// Returns this thread's CPU time.
-fn used() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap(), time.tv_nsec.try_into().unwrap())
 }
@@ -127,10 +132,10 @@ pub(crate) struct Cost {
 impl Cost {
     /// Runs one turn and updates the maximum cost.
     pub(crate) fn measure<T>(&mut self, turn: impl FnOnce() -> T) -> T {
-        let (steps_before, cpu_before) = (step_counter::total(), used());
+        let (steps_before, cpu_before) = (step_counter::total(), thread_cpu_time());
         let result = turn();
         self.steps = self.steps.max(step_counter::total() - steps_before);
-        self.cpu = self.cpu.max(used() - cpu_before);
+        self.cpu = self.cpu.max(thread_cpu_time() - cpu_before);
         result
     }
 }
@@ -139,7 +144,7 @@ impl Cost {
 pub(crate) struct Node {
     replica: Replica<u64>,
     now: u64,
-    longest: Cost,
+    worst_turn: Cost,
     replies: Vec<Reply>,
 }
 
@@ -177,10 +182,10 @@ impl Node {
         };
         let turn = Turn { now: Ticks(0), wall: Millis(BUILT_AT_MS) };
         let replica = Replica::new(config, boot, machine, turn);
-        let (longest, replies) = (Cost::default(), Vec::new());
-        let mut node = Self { replica, now: 0, longest, replies };
+        let (worst_turn, replies) = (Cost::default(), Vec::new());
+        let mut node = Self { replica, now: 0, worst_turn, replies };
         for _ in 0..1_000 {
-            node.pass(1);
+            node.advance_ticks(1);
             if node.replica.raft().own_term_applied() {
                 return node;
             }
@@ -193,11 +198,11 @@ impl Node {
     }
 
     /// Runs turns until the replica is idle.
-    fn turns(&mut self, mut inputs: Vec<Input<u64>>) {
+    fn run_turns(&mut self, mut inputs: Vec<Input<u64>>) {
         loop {
             let wall = Millis(BUILT_AT_MS + self.now * 10);
             let turn = Turn { now: Ticks(self.now), wall };
-            let out = self.longest.measure(|| self.replica.turn(turn, inputs));
+            let out = self.worst_turn.measure(|| self.replica.turn(turn, inputs));
             for (_, answer) in out.answers {
                 if let Answer::Reply(reply) = answer {
                     self.replies.push(reply);
@@ -210,16 +215,16 @@ impl Node {
         }
     }
 
-    pub(crate) fn pass(&mut self, ticks: u64) {
+    pub(crate) fn advance_ticks(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.now += 1;
-            self.turns(Vec::new());
+            self.run_turns(Vec::new());
         }
     }
 
-    pub(crate) fn ask(&mut self, request: Request) -> Reply {
+    pub(crate) fn request(&mut self, request: Request) -> Reply {
         self.replies.clear();
-        self.turns(vec![Input::Request { request, waiter: 1, arrived: Ticks(self.now) }]);
+        self.run_turns(vec![Input::Request { request, waiter: 1, arrived: Ticks(self.now) }]);
         assert_eq!(self.replies.len(), 1, "one request, one reply");
         self.replies.remove(0)
     }
@@ -227,18 +232,18 @@ impl Node {
     /// Sends a heartbeat, which assigns waiting jobs to the worker.
     pub(crate) fn heartbeat(&mut self, number: u64) {
         let (worker, incarnation) = (worker(number), Incarnation(1));
-        self.ask(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
+        self.request(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
     }
 
     /// Runs `of` and returns the cost of its most expensive turn.
-    pub(crate) fn longest(&mut self, of: impl FnOnce(&mut Self)) -> Cost {
-        self.longest = Cost::default();
+    pub(crate) fn measure_worst_turn(&mut self, of: impl FnOnce(&mut Self)) -> Cost {
+        self.worst_turn = Cost::default();
         of(self);
-        self.longest
+        self.worst_turn
     }
 }
 
-pub(crate) fn payload(number: u64, bytes: usize) -> NewJob {
+pub(crate) fn payload_job(number: u64, bytes: usize) -> NewJob {
     let body = Body::Payload(Bytes::from(vec![7; bytes]));
     NewJob { body, ..job(number, "payloads", Options::default()) }
 }

@@ -45,14 +45,14 @@ struct Network {
     /// Encoded messages, each with its sender and its receiver.
     messages: VecDeque<(NodeId, NodeId, BytesMut)>,
     session: Arc<Back>,
-    answers: Vec<(ReplyTo, Answer)>,
+    responses: Vec<(ReplyTo, Answer)>,
 }
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        let session = Arc::new(Back::closed());
+        let session = Arc::new(Back::disconnected());
         let network =
-            Network { now: Ticks(0), messages: VecDeque::new(), session, answers: Vec::new() };
+            Network { now: Ticks(0), messages: VecDeque::new(), session, responses: Vec::new() };
         let mut cluster = Self { nodes: NODES.map(Node::new), network, is_counting: false };
         (0..STARTUP_TICKS).for_each(|_| cluster.tick());
         assert!(cluster.machines().all(|machine| machine.level() == Level::NEWEST));
@@ -95,7 +95,7 @@ impl Cluster {
                 panic!("a request of the workload was rejected, or got an unexpected response")
             }
         };
-        self.network.answers.drain(..).map(reply).collect()
+        self.network.responses.drain(..).map(reply).collect()
     }
 
     fn deliver(&mut self) {
@@ -133,7 +133,7 @@ impl Node {
         };
         let config = Config {
             raft: RaftConfig::new(id),
-            dir: dir_of(id),
+            dir: dir_id(id),
             limits: Limits::default(),
             snapshot_bytes_min: 1 << 40,
             level_max: Level::NEWEST,
@@ -179,7 +179,7 @@ impl Node {
         let (mut inputs, mut jobs, arrived) = (Vec::new(), Vec::new(), net.now);
         if let Some((from, bytes)) = message {
             let message = PeerMessage::from_frame(&decode(bytes)).expect("a valid message");
-            inputs.push(Input::Peer { from, dir: dir_of(from), message });
+            inputs.push(Input::Peer { from, dir: dir_id(from), message });
         }
         for bytes in requests {
             let waiter = ReplyTo::new(Arc::clone(&net.session), 1);
@@ -202,7 +202,7 @@ impl Node {
                 message.encode(&codec, &mut bytes).expect("a message fits in a frame");
                 net.messages.push_back((self.replica.raft().id(), to, bytes));
             }
-            net.answers.extend(output.answers);
+            net.responses.extend(output.answers);
             self.metrics.observe(self.replica.raft(), self.replica.machine());
             self.wake_at = self.replica.wake_at();
             if inputs.is_empty() && !output.again {
@@ -216,7 +216,7 @@ fn decode(mut bytes: BytesMut) -> Frame {
     FrameCodec::new(BODY_BYTES_MAX).decode(&mut bytes).ok().flatten().expect("a whole frame")
 }
 
-fn dir_of(node: NodeId) -> DirId {
+fn dir_id(node: NodeId) -> DirId {
     DirId(u128::from(node.0).to_be_bytes())
 }
 

@@ -1,11 +1,11 @@
 //! Names the command to use where an array's id does not stand for its elements.
 
-use crate::cli::arrays::counts;
+use crate::cli::arrays::element_counts;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::jobs::dependencies::workflow::{RELATED_MAX, Workflow};
 use crate::jobs::job::{JobView, Status};
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::types::JobId;
 
 /// Maximum number of ids that are searched for arrays, which takes one request.
@@ -14,13 +14,14 @@ const EXAMINED_MAX: usize = 128;
 /// Returns the arrays among the first of `ids`. This only serves advice, so errors are ignored.
 pub(in crate::cli) fn arrays_among(ids: &[JobId], session: &Session) -> Vec<JobView> {
     let jobs = ids.chunks(EXAMINED_MAX).next().and_then(|ids| session.get_all(ids).ok());
-    jobs.into_iter().flatten().flatten().filter(|job| counts(job).is_some()).collect()
+    jobs.into_iter().flatten().flatten().filter(|job| element_counts(job).is_some()).collect()
 }
 
 /// Says where the output and the results are, if the job is an array.
-pub(in crate::cli) fn point_to_elements(job: &JobView, session: &Session) {
-    let Some((_, size)) = counts(job) else { return };
-    let (id, program, size) = (job.id, session.program(), count(size, "element", "elements"));
+pub(in crate::cli) fn print_elements_hint(job: &JobView, session: &Session) {
+    let Some((_, size)) = element_counts(job) else { return };
+    let (id, program, size) =
+        (job.id, session.program(), format_count(size, "element", "elements"));
     narrate(&format!("raftq: job {id} is an array of {size}, which have their own ids and output"));
     narrate(&format!("  To list them:           {program} list --batch {id}"));
     narrate(&format!("  To print their results: {program} inputs {id}"));
@@ -33,7 +34,7 @@ pub(in crate::cli) fn suggest_for_elements(
     subcommand: &str,
     session: &Session,
 ) {
-    let Some((_, size)) = counts(job) else { return };
+    let Some((_, size)) = element_counts(job) else { return };
     let (id, program, status) = (job.id, session.program(), status.as_str());
     narrate(&format!(
         "raftq: job {id} is an array, and `{subcommand}` does not extend to its elements"
@@ -47,7 +48,7 @@ pub(in crate::cli) fn suggest_for_elements(
 /// Suggests a command that retries an array, and the jobs that failed because of it.
 pub(super) fn suggest_retry(array: &JobView, session: &Session) {
     let (id, program) = (array.id, session.program());
-    let Some(workflow) = with_related(id, session) else {
+    let Some(workflow) = workflow_needing_retry(id, session) else {
         let flag = if array.status == Status::Cancelled { " --cancelled" } else { "" };
         return narrate(&format!("  To retry them: {program} dead retry{flag} {id}"));
     };
@@ -59,7 +60,7 @@ pub(super) fn suggest_retry(array: &JobView, session: &Session) {
 
 /// Names what a retry of an array has left failed.
 pub(in crate::cli) fn report_unretried(array: JobId, session: &Session) {
-    if let Some(workflow) = with_related(array, session) {
+    if let Some(workflow) = workflow_needing_retry(array, session) {
         let (program, jobs) = (session.program(), describe_related(&workflow));
         narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));
         narrate(&format!("  To add that: {program} {}", retry_command(&workflow, &[])));
@@ -67,7 +68,7 @@ pub(in crate::cli) fn report_unretried(array: JobId, session: &Session) {
 }
 
 /// Returns an array's workflow, if it is readable and its retry needs other jobs.
-fn with_related(array: JobId, session: &Session) -> Option<Workflow> {
+fn workflow_needing_retry(array: JobId, session: &Session) -> Option<Workflow> {
     session.client().workflow(array).ok().filter(|workflow| !workflow.related.is_empty())
 }
 
@@ -76,7 +77,7 @@ fn describe_related(workflow: &Workflow) -> String {
     let more = if jobs == RELATED_MAX { " (`dead list` may show more)" } else { "" };
     format!(
         "{} that the array waits for, or that failed because of it{more}",
-        count(jobs as u64, "job", "jobs")
+        format_count(jobs as u64, "job", "jobs")
     )
 }
 

@@ -20,7 +20,7 @@ use crate::types::JobId;
 use crate::wire::message::Filter;
 
 /// How often the progress of an array is read.
-const REFRESH: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A summary stops reading failed elements once it has this many.
 const SUMMARIZED_MAX: u32 = 1000;
@@ -29,12 +29,16 @@ const SUMMARIZED_MAX: u32 = 1000;
 const LISTED_MAX: usize = 10;
 
 /// Returns the counts and the size of an array.
-pub(super) fn counts(job: &JobView) -> Option<(Members, u64)> {
+pub(super) fn element_counts(job: &JobView) -> Option<(Members, u64)> {
     Some((job.members?, job.options.as_ref()?.array_size()?.into()))
 }
 
 /// Returns the arrays among `ids` whose progress a wait should show.
-pub(super) fn to_follow(ids: &[JobId], session: &Session, deadline: Deadline) -> BTreeSet<JobId> {
+pub(super) fn arrays_to_follow(
+    ids: &[JobId],
+    session: &Session,
+    deadline: Deadline,
+) -> BTreeSet<JobId> {
     if ids.is_empty() || !io::stderr().is_terminal() {
         return BTreeSet::new();
     }
@@ -43,26 +47,27 @@ pub(super) fn to_follow(ids: &[JobId], session: &Session, deadline: Deadline) ->
     jobs.into_iter()
         .flatten()
         .flatten()
-        .filter(|job| counts(job).is_some())
+        .filter(|job| element_counts(job).is_some())
         .map(|it| it.id)
         .collect()
 }
 
 /// Shows an array's progress until it has finished. The caller reports the result and any error.
-pub(super) fn follow(id: JobId, session: &Session, deadline: Deadline) {
+pub(super) fn follow_progress(id: JobId, session: &Session, deadline: Deadline) {
     let (mut progress, mut first) = (Progress::default(), None);
     while !deadline.has_passed() {
-        let (wait, limit) = (deadline.left_at_most(REFRESH), deadline.left_at_most(REQUEST_TIME));
+        let (wait, limit) =
+            (deadline.left_at_most(REFRESH_INTERVAL), deadline.left_at_most(REQUEST_TIME));
         let job = match session.wait(&[id], wait, limit) {
             Ok(jobs) => jobs.into_iter().flatten().find(|job| !job.status.is_final()),
             Err(Failure { exit: Exit::Unreachable, .. }) => {
                 progress.clear();
-                std::thread::sleep(deadline.left_at_most(REFRESH));
+                std::thread::sleep(deadline.left_at_most(REFRESH_INTERVAL));
                 continue;
             }
             Err(_) => None,
         };
-        let Some((members, size)) = job.as_ref().and_then(counts) else { return };
+        let Some((members, size)) = job.as_ref().and_then(element_counts) else { return };
         let (now, finished) = (clock::monotonic(), members.submitted() - members.open);
         let (since, before) = *first.get_or_insert((now, finished));
         let pace = (finished.saturating_sub(before), now.saturating_sub(since));
@@ -91,7 +96,8 @@ fn describe_progress(members: &Members, size: u64, (count, took): (u64, Duration
 
 /// Prints on stderr how far an array has come, and why its elements have failed.
 pub(super) fn summarize(job: &JobView, session: &Session) {
-    let Some((members, size)) = counts(job).filter(|_| job.status != Status::Completed) else {
+    let Some((members, size)) = element_counts(job).filter(|_| job.status != Status::Completed)
+    else {
         return;
     };
     let (id, program) = (job.id, session.program());

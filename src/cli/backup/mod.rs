@@ -99,11 +99,11 @@ fn load(path: &Path) -> Result<(Verified, Machine), Failure> {
     if path == Path::new("-") || fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(Failure::usage(format!("{}: a backup must be a regular file", path.display())));
     }
-    let file = File::open(path).map_err(|error| Failure::at(path, error))?;
+    let file = File::open(path).map_err(|error| Failure::at_path(path, error))?;
     backup::load(file, &path.display().to_string()).map_err(|error| {
         let is_newer = matches!(error, BackupError::Newer(_) | BackupError::Version(_));
         let exit = if is_newer { Exit::OtherProgram } else { Exit::Failure };
-        Failure { exit, ..Failure::at(path, error) }
+        Failure { exit, ..Failure::at_path(path, error) }
     })
 }
 
@@ -155,5 +155,5 @@ fn restore(args: &RestoreArgs, json: bool, out: &mut Out) -> Result<(), Failure>
     let (Verified { head, .. }, machine) = load(&args.file)?;
     let rebased = args.new.rebase(machine, head.taken_ms)?;
     let dir = DataDir::create(&args.data)?;
-    dir.found(&head, rebased, NodeId(args.id), args.new.advertise.as_deref(), json, out)
+    dir.bootstrap(&head, rebased, NodeId(args.id), args.new.advertise.as_deref(), json, out)
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::output::Out;
 use crate::clock;
-use crate::format::display::{counted_jobs, moment, plain, quote};
+use crate::format::display::{format_job_count, moment, plain, quote};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::queue::machine::Machine;
@@ -84,13 +84,13 @@ impl DataDir {
                 .open(path.join(LOCK))?;
             inherit_owner(&path.join(LOCK)).map(|()| lock)
         });
-        let lock = lock.map_err(|error| Failure::at(path, error))?;
+        let lock = lock.map_err(|error| Failure::at_path(path, error))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { disk, _lock: lock }),
             Err(TryLockError::WouldBlock) => {
                 Err(Failure::other(OpenError::InUse(path.into()).to_string()))
             }
-            Err(TryLockError::Error(error)) => Err(Failure::at(path, error)),
+            Err(TryLockError::Error(error)) => Err(Failure::at_path(path, error)),
         }
     }
 
@@ -99,11 +99,11 @@ impl DataDir {
         let disk = Directory::new(path);
         let names = match disk.list() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            names => names.map_err(|error| Failure::at(path, error))?,
+            names => names.map_err(|error| Failure::at_path(path, error))?,
         };
-        if new_cluster::is_interrupted(&disk).map_err(|error| Failure::at(path, error))? {
-            let hint = format!("To finish it: raftq recover {}", quoted(path));
-            return Err(Failure::at(
+        if new_cluster::is_interrupted(&disk).map_err(|error| Failure::at_path(path, error))? {
+            let hint = format!("To finish it: raftq recover {}", quote_path(path));
+            return Err(Failure::at_path(
                 path,
                 "a restore or recovery was interrupted in its last step",
             )
@@ -113,7 +113,7 @@ impl DataDir {
         {
             return Ok(());
         }
-        Err(Failure::at(path, "it is not empty, and a restore never overwrites data")
+        Err(Failure::at_path(path, "it is not empty, and a restore never overwrites data")
             .hint("Use a new directory, or stop the node and move its directory aside"))
     }
 
@@ -128,14 +128,14 @@ impl DataDir {
                 .create(path)
                 .and_then(|()| inherit_owner(path));
             made.and_then(|()| File::open(parent_of(path))?.sync_all())
-                .map_err(|error| Failure::at(path, error))?;
+                .map_err(|error| Failure::at_path(path, error))?;
         }
         let dir = Self::lock(path)?;
         Self::check_empty(path).map(|()| dir)
     }
 
     /// Bootstraps a new cluster in the directory, and prints the consequences and next steps.
-    pub(in crate::cli) fn found(
+    pub(in crate::cli) fn bootstrap(
         &self,
         origin: &Head,
         (machine, rebased): (Machine, Rebased),
@@ -145,25 +145,25 @@ impl DataDir {
         out: &mut Out,
     ) -> Result<(), Failure> {
         let (path, addr) = (self.disk.path(), addr.unwrap_or(ADDR));
-        let notes = notes(origin, &machine, &rebased);
+        let notes = restore_notes(origin, &machine, &rebased);
         let staged = new_cluster::stage(&self.disk, origin, machine, node, addr);
         let meta =
-            staged.and_then(|meta| self.give_to_owner().map(|()| meta)).map_err(|error| {
+            staged.and_then(|meta| self.restore_ownership().map(|()| meta)).map_err(|error| {
                 // The staged files may have filled the disk. The next attempt removes any that
                 // remain.
                 new_cluster::discard(&self.disk).ok();
-                Failure::at(path, error).hint("The directory is unchanged")
+                Failure::at_path(path, error).hint("The directory is unchanged")
             })?;
         let committed = new_cluster::commit(&self.disk)
-            .and_then(|retired| self.give_to_owner().map(|()| retired));
+            .and_then(|retired| self.restore_ownership().map(|()| retired));
         let retired = committed
-            .map_err(|error| Failure::at(path, error).hint("Run the same command again"))?;
+            .map_err(|error| Failure::at_path(path, error).hint("Run the same command again"))?;
         restrict_data_directory(path);
         let cluster = meta.configuration.cluster;
         narrate(&format!(
             "raftq: {} is node {node} of the new cluster {cluster}, with {}",
             path.display(),
-            counted_jobs(origin.jobs)
+            format_job_count(origin.jobs)
         ));
         let kept = retired.map(|it| format!("The old files are in {}.", path.join(it).display()));
         notes.iter().chain(&kept).for_each(|note| narrate(&format!("  - {note}")));
@@ -184,7 +184,7 @@ impl DataDir {
         }))
     }
 
-    fn give_to_owner(&self) -> io::Result<()> {
+    fn restore_ownership(&self) -> io::Result<()> {
         let names = self.disk.list()?;
         let mut new = names.iter().filter(|it| it.starts_with(STAGED) || it.starts_with(RETIRED));
         new.try_for_each(|name| inherit_owner(&self.disk.path().join(name)))
@@ -198,7 +198,7 @@ fn inherit_owner(path: &Path) -> io::Result<()> {
     if geteuid().is_root() { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
 }
 
-fn notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
+fn restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
     let mut notes = vec![
         format!(
             "The data is from {}. Jobs that were submitted after that time are missing, and jobs \
@@ -225,7 +225,7 @@ fn notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
 }
 
 pub(in crate::cli) fn next_steps(path: &Path, addr: &str) -> String {
-    let (data, addr) = (quoted(path), plain(addr));
+    let (data, addr) = (quote_path(path), plain(addr));
     format!(
         "Next:\n  \
          1. Keep the nodes of the old cluster stopped, and set their directories aside: they cannot join.\n  \
@@ -249,6 +249,6 @@ pub(in crate::cli) fn format_time_and_age(at: Millis) -> String {
     format!("{} ({age} {})", moment(at), if at > now { "ahead of this clock" } else { "ago" })
 }
 
-pub(in crate::cli) fn quoted(path: &Path) -> String {
+pub(in crate::cli) fn quote_path(path: &Path) -> String {
     quote(&path.display().to_string())
 }

@@ -12,12 +12,12 @@ use clap::Args;
 use serde_json::json;
 
 use crate::cli::backup::new_cluster::{
-    DataDir, NewClusterArgs, format_time_and_age, next_steps, quoted,
+    DataDir, NewClusterArgs, format_time_and_age, next_steps, quote_path,
 };
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::collections;
-use crate::format::display::counted_jobs;
+use crate::format::display::format_job_count;
 use crate::format::number::Number;
 use crate::format::values;
 use crate::raft::quorum::majority;
@@ -30,7 +30,7 @@ use crate::storage::identity;
 use crate::types::{ClusterId, Index, Term};
 
 /// Timeout for connecting to a member's address.
-const PROBE_TIME: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum length of the typed confirmation.
 const LINE_BYTES_MAX: u64 = 256;
@@ -72,7 +72,7 @@ pub struct RecoverArgs {
 }
 
 /// A summary of one directory.
-struct Found<'a> {
+struct DirSummary<'a> {
     dir: &'a DataDir,
     head: Head,
     last_term: Term,
@@ -93,7 +93,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     let dirs = paths.map(|path| lock(path)).collect::<Result<Vec<_>, _>>()?;
     for dir in &dirs {
         if is_interrupted(dir.disk.path())? {
-            return finish(dir, args.dry_run);
+            return finish_interrupted(dir, args.dry_run);
         }
     }
     let mut all =
@@ -101,21 +101,21 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     // Prefer the log that would win an election (Raft paper §5.4.1).
     collections::sort_by_key(&mut all, |it| std::cmp::Reverse((it.last_term, it.head.index)));
     let best = all.first().ok_or_else(|| Failure::usage("specify a data directory"))?;
-    check_one_cluster(best, &all)?;
+    check_same_cluster(best, &all)?;
     // JSON output contains either the survivors or the result, never both.
     if args.dry_run || !json {
         show(&all, json, out)?;
     }
-    check_needed(best, &all)?;
-    warn(best, &all);
+    check_recovery_needed(best, &all)?;
+    warn_about_risks(best, &all);
     if args.dry_run {
         return Ok(Exit::Ok);
     }
-    check_silent(&best.head, &args.ignore_member)?;
+    check_members_down(&best.head, &args.ignore_member)?;
     confirm(best.head.cluster, args.confirm)?;
     if args.confirm.is_none() {
         // A host may have come back up during the prompt.
-        check_silent(&best.head, &args.ignore_member)?;
+        check_members_down(&best.head, &args.ignore_member)?;
     }
     let survivor = match &best.survivor {
         Some(survivor) => survivor,
@@ -123,38 +123,39 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     };
     let rebased = args.new.rebase(survivor.machine.clone(), best.head.taken_ms)?;
     let addr = args.new.advertise.as_deref().or(own_addr(&best.head));
-    best.dir.found(&best.head, rebased, best.head.node, addr, json, out)?;
+    best.dir.bootstrap(&best.head, rebased, best.head.node, addr, json, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 
 fn is_interrupted(path: &Path) -> Result<bool, Failure> {
-    new_cluster::is_interrupted(&Directory::new(path)).map_err(|error| Failure::at(path, error))
+    new_cluster::is_interrupted(&Directory::new(path))
+        .map_err(|error| Failure::at_path(path, error))
 }
 
 fn lock(path: &Path) -> Result<DataDir, Failure> {
     if is_interrupted(path)? || identity::is_known(&ReadOnly::new(path), path).is_ok_and(|it| it) {
         return DataDir::lock(path);
     }
-    Err(Failure::at(path, "it is not the data directory of a node: it has no identity file"))
+    Err(Failure::at_path(path, "it is not the data directory of a node: it has no identity file"))
 }
 
 fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
     let path = dir.disk.path();
     Survivor::read(&ReadOnly::new(path)).map_err(|why| {
-        Failure::at(path, why)
-            .hint(format!("For details: raftq doctor --data {}", quoted(path)))
+        Failure::at_path(path, why)
+            .hint(format!("For details: raftq doctor --data {}", quote_path(path)))
             .hint("Recover from the other directories only, or restore a backup")
     })
 }
 
-fn inspect(dir: &DataDir, keeps: bool) -> Result<Found<'_>, Failure> {
+fn inspect(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> {
     let survivor = read(dir)?;
     let head = Head { taken_ms: survivor.machine.wall(), ..survivor.head() };
     let can_vote = survivor.can_vote();
     if head.cluster.is_unknown() {
-        return Err(Failure::at(dir.disk.path(), "it contains no cluster data: leave it out"));
+        return Err(Failure::at_path(dir.disk.path(), "it contains no cluster data: leave it out"));
     }
-    Ok(Found {
+    Ok(DirSummary {
         dir,
         head,
         last_term: survivor.last_term,
@@ -170,32 +171,32 @@ fn own_addr(head: &Head) -> Option<&str> {
 }
 
 /// Finishes an interrupted recovery. The user has already confirmed the recovery.
-fn finish(dir: &DataDir, is_dry: bool) -> Outcome {
+fn finish_interrupted(dir: &DataDir, is_dry: bool) -> Outcome {
     let path = dir.disk.path();
     if is_dry {
-        return Err(Failure::at(
+        return Err(Failure::at_path(
             path,
             "a restore or recovery was interrupted: to finish it, run again without --dry-run",
         ));
     }
-    new_cluster::finish(&dir.disk).map_err(|error| Failure::at(path, error))?;
+    new_cluster::finish(&dir.disk).map_err(|error| Failure::at_path(path, error))?;
     let head = inspect(dir, false)?.head;
     narrate(&format!(
         "raftq: finished the interrupted step: {} is node {} of the new cluster {}, with {}",
         path.display(),
         head.node,
         head.cluster,
-        counted_jobs(head.jobs)
+        format_job_count(head.jobs)
     ));
     narrate(&next_steps(path, own_addr(&head).unwrap_or("HOST:PORT")));
     Ok(Exit::Ok)
 }
 
-fn show(all: &[Found<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
+fn show(all: &[DirSummary<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
     let numbers = ["NODE", "TERM", "INDEX", "COMMITTED", "JOBS"].map(Column::Right);
     let words = ["LAST ENTRY", "BEST", "DIRECTORY"].map(Column::Left);
     let mut table = Table::new(&[&numbers[..], &words].concat());
-    for (place, Found { dir, head, last_term, commit_index, .. }) in all.iter().enumerate() {
+    for (place, DirSummary { dir, head, last_term, commit_index, .. }) in all.iter().enumerate() {
         let data = dir.disk.path().display().to_string();
         if json {
             out.json(&json!({
@@ -224,12 +225,12 @@ fn show(all: &[Found<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
     out.flush()
 }
 
-fn check_one_cluster(best: &Found<'_>, all: &[Found<'_>]) -> Result<(), Failure> {
+fn check_same_cluster(best: &DirSummary<'_>, all: &[DirSummary<'_>]) -> Result<(), Failure> {
     if all.iter().all(|it| it.head.cluster == best.head.cluster) {
         return Ok(());
     }
     let mut failure = Failure::other("these directories belong to different clusters");
-    failure.hints.extend(all.iter().map(|Found { dir, head, .. }| {
+    failure.hints.extend(all.iter().map(|DirSummary { dir, head, .. }| {
         format!(
             "{}: cluster {}, voters: {}",
             dir.disk.path().display(),
@@ -240,7 +241,7 @@ fn check_one_cluster(best: &Found<'_>, all: &[Found<'_>]) -> Result<(), Failure>
     Err(failure.hint("If one of them has already been recovered, start its node"))
 }
 
-fn check_needed(best: &Found<'_>, all: &[Found<'_>]) -> Result<(), Failure> {
+fn check_recovery_needed(best: &DirSummary<'_>, all: &[DirSummary<'_>]) -> Result<(), Failure> {
     let Head { members, cluster, .. } = &best.head;
     let is_here = |id| all.iter().any(|it| it.can_vote && it.head.node == id);
     let (here, voters) = (members.iter().filter(|(id, _)| is_here(*id)).count(), members.len());
@@ -253,7 +254,7 @@ fn check_needed(best: &Found<'_>, all: &[Found<'_>]) -> Result<(), Failure> {
     Err(Failure::other(text).hint("Start a node on each of these directories"))
 }
 
-fn warn(best: &Found<'_>, all: &[Found<'_>]) {
+fn warn_about_risks(best: &DirSummary<'_>, all: &[DirSummary<'_>]) {
     let Head { members, cluster, index, .. } = &best.head;
     let unseen = members.iter().filter(|(id, _)| all.iter().all(|it| it.head.node != *id));
     let unseen: Vec<_> = unseen.map(|(id, addr)| format!("node {id} at {addr}")).collect();
@@ -290,10 +291,10 @@ fn warn(best: &Found<'_>, all: &[Found<'_>]) {
 ///
 /// The probe only opens a connection. It therefore detects a node even if the node is frozen or
 /// requires a certificate. The directory may be a copy, so its own node is probed too.
-fn check_silent(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
+fn check_members_down(head: &Head, ignored: &[u64]) -> Result<(), Failure> {
     for (id, addr) in head.members.iter().filter(|(id, _)| !ignored.contains(&id.0)) {
         let mut found = addr.to_socket_addrs().into_iter().flatten();
-        if found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIME).is_ok()) {
+        if found.any(|at| TcpStream::connect_timeout(&at, PROBE_TIMEOUT).is_ok()) {
             return Err(Failure::other(format!(
                 "node {id} still responds at {addr}; nothing was changed"
             ))

@@ -17,7 +17,7 @@ use crate::client::credentials::wants_local_auth;
 use crate::client::http::download;
 use crate::clock;
 use crate::collections;
-use crate::format::display::{counted_jobs, plain};
+use crate::format::display::{format_job_count, plain};
 use crate::format::number::Number;
 use crate::phrases::TLS_FAILURE;
 use crate::storage::backup::file::BackupFile;
@@ -25,10 +25,10 @@ use crate::storage::backup::{self, BackupError, Verified};
 use crate::storage::threads::in_background;
 
 /// Timeout for finding the leader. After a timeout, the nodes are tried in the order given.
-const STATUS_TIME: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause between rounds in which every node failed.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Maximum number of bytes to read from an error response.
 const REFUSAL_BYTES_MAX: u64 = 4096;
@@ -66,15 +66,16 @@ pub(in crate::cli) fn run(
     if is_piped && io::stdout().is_terminal() {
         return Err(Failure::usage("a backup is binary: specify a file, or redirect stdout"));
     }
-    let patience = session.limit().unwrap_or(REQUEST_TIME);
-    let fetch = Fetch { file, is_stale: args.stale, access: credentials::access()?, patience };
+    let read_timeout = session.limit().unwrap_or(REQUEST_TIME);
+    let fetch = Fetch { file, is_stale: args.stale, access: credentials::access()?, read_timeout };
     let addrs = followers_first(session);
     // Use a low priority, because backups often run on the same host as a node.
-    let fetched = in_background("backup", move || fetch.ask_all(&addrs));
-    let Verified { head, bytes } = fetched.map_err(|error| Failure::at(&args.file, error))??;
+    let fetched = in_background("backup", move || fetch.fetch_from_any(&addrs));
+    let Verified { head, bytes } =
+        fetched.map_err(|error| Failure::at_path(&args.file, error))??;
     narrate(&format!(
         "raftq: saved and verified: {} up to entry {}, {bytes} bytes, from node {}{}",
-        counted_jobs(head.jobs),
+        format_job_count(head.jobs),
         head.index,
         head.node,
         if head.is_stale { "; stale: it may lack acknowledged jobs" } else { "" }
@@ -96,7 +97,7 @@ pub(in crate::cli) fn run(
 fn followers_first(session: &Session) -> Vec<String> {
     let mut addrs = session.target().addrs.clone();
     if addrs.len() > 1
-        && let Ok(status) = session.status_within(STATUS_TIME)
+        && let Ok(status) = session.status_within(STATUS_TIMEOUT)
     {
         collections::sort_by_key(&mut addrs, |addr| {
             let node = status.nodes.iter().find(|node| node.addr == *addr);
@@ -112,18 +113,18 @@ struct Fetch {
     is_stale: bool,
     access: Access,
     /// The read timeout. No new round of attempts starts after this much time.
-    patience: Duration,
+    read_timeout: Duration,
 }
 
 impl Fetch {
-    fn ask_all(&self, addrs: &[String]) -> Result<Verified, Failure> {
+    fn fetch_from_any(&self, addrs: &[String]) -> Result<Verified, Failure> {
         let began = clock::monotonic();
         loop {
             let mut failure =
                 Failure::new(Exit::Unreachable, "no node delivered a backup; nothing was saved");
             let mut rejections = Vec::new();
             for addr in addrs {
-                match self.ask(addr) {
+                match self.fetch_from(addr) {
                     Ok(verified) => return Ok(verified),
                     Err(FetchError::Final(failure)) => return Err(failure),
                     Err(FetchError::Retry(why)) => failure.hints.push(format!("{addr}: {why}")),
@@ -137,16 +138,16 @@ impl Fetch {
                 return Err(Failure::new(Exit::Denied, first));
             }
             failure.hints.extend(rejections);
-            if clock::monotonic().saturating_sub(began) + PAUSE >= self.patience {
+            if clock::monotonic().saturating_sub(began) + RETRY_PAUSE >= self.read_timeout {
                 let hint = "If a node is running without a leader, --stale saves its local state";
                 let is_tls = failure.hints.iter().any(|why| TLS_FAILURE.is_in(why));
                 return Err(if self.is_stale || is_tls { failure } else { failure.hint(hint) });
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_PAUSE);
         }
     }
 
-    fn ask(&self, addr: &str) -> Result<Verified, FetchError> {
+    fn fetch_from(&self, addr: &str) -> Result<Verified, FetchError> {
         let Some(path) = &self.file else {
             // Output to a pipe cannot be undone, so there is no retry.
             return backup::copy(&mut self.open(addr)?, &mut io::stdout().lock()).map_err(|why| {
@@ -156,10 +157,12 @@ impl Fetch {
             });
         };
         let mut file = BackupFile::create(path)
-            .map_err(|error| FetchError::Final(Failure::at(path, error)))?;
+            .map_err(|error| FetchError::Final(Failure::at_path(path, error)))?;
         match backup::copy(&mut self.open(addr)?, &mut file) {
-            Ok(_) => file.finish().map_err(|error| FetchError::Final(Failure::at(path, error))),
-            Err(BackupError::Write(error)) => Err(FetchError::Final(Failure::at(path, error))),
+            Ok(_) => {
+                file.finish().map_err(|error| FetchError::Final(Failure::at_path(path, error)))
+            }
+            Err(BackupError::Write(error)) => Err(FetchError::Final(Failure::at_path(path, error))),
             Err(error) => Err(FetchError::Retry(format!("its backup is unusable: {error}"))),
         }
     }
@@ -176,7 +179,7 @@ impl Fetch {
             token.as_ref(),
             tls.as_ref(),
             wants_local_auth(),
-            self.patience,
+            self.read_timeout,
         )
         .map_err(lost)?;
         if status == 200 {

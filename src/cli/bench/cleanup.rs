@@ -18,14 +18,14 @@ use crate::types::JobId;
 /// Number of jobs to cancel and purge per step. A cluster keeps a limited number of finished jobs,
 /// so cancelling a benchmark job can evict another user's finished job. Small steps limit these
 /// evictions.
-const CANCELLED_AT_ONCE: u64 = 250;
+const CANCEL_BATCH_JOBS: u64 = 250;
 
 /// The suggested cleanup command cancels this many jobs per second. The queue's retention rule
 /// purges the jobs 5 s later.
 const CANCEL_RATE: u64 = 1000;
 
 /// How long to keep cancelling jobs after a signal. The current request is allowed to finish.
-const CANCELLING_MAX: Duration = Duration::from_secs(30);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running measurement.
 #[derive(Debug)]
@@ -42,14 +42,14 @@ impl Run {
     /// Cancels and purges the remaining benchmark jobs. After a signal, the cleanup has a timeout.
     pub fn cancel_jobs(&self, session: &Session) -> Result<(), Failure> {
         loop {
-            let ids = self.traces.newest_jobs(CANCELLED_AT_ONCE);
+            let ids = self.traces.newest_jobs(CANCEL_BATCH_JOBS);
             if ids.is_empty() {
                 return Ok(());
             }
             if self.stop.signal().is_some() {
                 let first_cancel_at = *self.first_cancel_at.get_or_init(monotonic);
-                if monotonic().saturating_sub(first_cancel_at) > CANCELLING_MAX {
-                    let why = format!("not all jobs could be cancelled in {CANCELLING_MAX:?}");
+                if monotonic().saturating_sub(first_cancel_at) > CANCEL_TIMEOUT {
+                    let why = format!("not all jobs could be cancelled in {CANCEL_TIMEOUT:?}");
                     return Err(Failure::other(why));
                 }
             }
@@ -71,26 +71,26 @@ pub fn measured(session: Option<&Session>, measure: impl FnOnce(&Run) -> Outcome
     let run =
         Run { traces: Traces::default(), stop: Stop::default(), first_cancel_at: OnceLock::new() };
     let program = session.map_or_else(|| "raftq".into(), Session::program);
-    listen(&run, program.clone())?;
+    listen_for_signals(&run, program.clone())?;
     let outcome = measure(&run);
     let jobs = run.traces.jobs_count();
     if jobs > 0 && run.stop.signal().is_some() {
-        narrate(&format!("cancelling {jobs} jobs, for up to {CANCELLING_MAX:?}"));
+        narrate(&format!("cancelling {jobs} jobs, for up to {CANCEL_TIMEOUT:?}"));
     }
     let cleared = session.map_or(Ok(()), |session| run.cancel_jobs(session));
     let outcome = match run.stop.signal() {
         None => outcome.and_then(|exit| cleared.clone().map(|()| exit)),
-        Some(signal) => Err(stopped(signal)),
+        Some(signal) => Err(signal_failure(signal)),
     };
     outcome.map_err(|failure| {
         let why = cleared.err().map(|cleared| cleared.message);
         let why = why.filter(|why| *why != failure.message);
-        let hints = why.into_iter().chain(left(&run.traces, &program));
+        let hints = why.into_iter().chain(describe_leftovers(&run.traces, &program));
         hints.fold(failure, Failure::hint)
     })
 }
 
-fn stopped(signal: i32) -> Failure {
+fn signal_failure(signal: i32) -> Failure {
     match signal {
         SIGINT => Failure::new(Exit::Interrupted, "stopped by SIGINT"),
         _ => Failure::new(Exit::Terminated, "stopped by SIGTERM"),
@@ -98,7 +98,7 @@ fn stopped(signal: i32) -> Failure {
 }
 
 /// Describes what was left behind and how to remove it.
-fn left(traces: &Traces, program: &str) -> Vec<String> {
+fn describe_leftovers(traces: &Traces, program: &str) -> Vec<String> {
     let mut lines = Vec::new();
     let jobs = traces.jobs_count();
     if jobs > 0 {
@@ -122,7 +122,7 @@ fn left(traces: &Traces, program: &str) -> Vec<String> {
 }
 
 /// Listens for signals: the first stops the measurement, and the second exits.
-fn listen(run: &Run, program: String) -> Result<(), Failure> {
+fn listen_for_signals(run: &Run, program: String) -> Result<(), Failure> {
     let wrong = |error| Failure::other(format!("cannot listen for signals: {error}"));
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(wrong)?;
     let (traces, stop) = (run.traces.clone(), run.stop.clone());
@@ -138,7 +138,9 @@ fn listen(run: &Run, program: String) -> Result<(), Failure> {
                     traces.forget_dir(&dir);
                 }
             }
-            let failure = left(&traces, &program).into_iter().fold(stopped(first), Failure::hint);
+            let failure = describe_leftovers(&traces, &program)
+                .into_iter()
+                .fold(signal_failure(first), Failure::hint);
             failure.report();
             std::process::exit(failure.exit.code().into());
         }

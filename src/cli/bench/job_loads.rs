@@ -38,7 +38,7 @@ const SUBMITTERS: usize = 16;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long workers may take to finish the last jobs before the jobs are cancelled.
-const SETTLING_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of one status request during a failover.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -118,7 +118,7 @@ pub struct FailoverArgs {
     pub dir: Option<PathBuf>,
 }
 
-fn failed(why: impl std::fmt::Display) -> Failure {
+fn failure(why: impl std::fmt::Display) -> Failure {
     Failure::other(why.to_string())
 }
 
@@ -140,13 +140,13 @@ impl Workers {
         handle: impl Fn(Bytes) + Clone + Send + Sync + 'static,
     ) -> Result<Self, Failure> {
         let builder = credentials::client()?.seeds(addrs.iter().cloned());
-        let client = builder.clone().build().map(Client::from).map_err(failed)?;
+        let client = builder.clone().build().map(Client::from).map_err(failure)?;
         let ended = Ended::default();
         let sweeper =
-            Sweeper::start_counting(client, ended.clone(), count_purged).map_err(failed)?;
+            Sweeper::start_counting(client, ended.clone(), count_purged).map_err(failure)?;
         let (mut stops, mut threads) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let client = builder.clone().build().map_err(failed)?;
+            let client = builder.clone().build().map_err(failure)?;
             let (handle, ended) = (handle.clone(), ended.clone());
             let worker = Worker::new(&client).slots(slots).queue(QUEUE, move |context, payload| {
                 ended.add(context.id());
@@ -161,7 +161,8 @@ impl Workers {
                 };
                 run_worker(worker, asked).map(drop).map_err(|error| error.to_string())
             };
-            let thread = thread::Builder::new().name("worker".into()).spawn(run).map_err(failed)?;
+            let thread =
+                thread::Builder::new().name("worker".into()).spawn(run).map_err(failure)?;
             stops.push(stop);
             threads.push(thread);
         }
@@ -172,25 +173,27 @@ impl Workers {
     fn stop(self) -> Result<(), Failure> {
         drop(self.stops);
         for thread in self.threads {
-            let ended = thread.join().map_err(|_panic| failed("a worker panicked"))?;
-            ended.map_err(failed)?;
+            let ended = thread.join().map_err(|_panic| failure("a worker panicked"))?;
+            ended.map_err(failure)?;
         }
         Ok(())
     }
 }
 
-fn until(stop: &Stop, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
+fn wait_until(stop: &Stop, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
     let since = monotonic();
     while !holds() {
         if monotonic().saturating_sub(since) > LEADER_TIMEOUT {
-            return Err(failed(format!("timed out after {LEADER_TIMEOUT:?} waiting until {what}")));
+            return Err(failure(format!(
+                "timed out after {LEADER_TIMEOUT:?} waiting until {what}"
+            )));
         }
-        stop.sleep(POLL_INTERVAL).map_err(failed)?;
+        stop.sleep(POLL_INTERVAL).map_err(failure)?;
     }
     Ok(())
 }
 
-fn millis(histogram: &Histogram<u64>, quantile: f64) -> f64 {
+fn quantile_ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1e6
 }
 
@@ -198,7 +201,7 @@ fn millis(histogram: &Histogram<u64>, quantile: f64) -> f64 {
 pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> Outcome {
     let status = session.status()?;
     let leader = status.nodes.iter().find(|node| Some(node.id) == status.leader);
-    let leader = leader.ok_or_else(|| failed("the cluster has no leader at the moment"))?;
+    let leader = leader.ok_or_else(|| failure("the cluster has no leader at the moment"))?;
     let addrs: Vec<String> = status.nodes.iter().map(|node| node.addr.clone()).collect();
     let servers = Servers::at(&addrs);
     let pressure = Arc::new(Backpressure::new(args.in_flight.into()));
@@ -217,8 +220,8 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
             submits::connect(&leader.addr, submits, places, &access)
         })
         .collect::<Result<Vec<_>, _>>()
-        .map_err(failed)?;
-    let window = Window { warm_up: load::seconds(2), time: load::seconds(args.secs) };
+        .map_err(failure)?;
+    let window = Window { warm_up: load::phase_duration(2), time: load::phase_duration(args.secs) };
     let mut marks = Vec::new();
     let ran = load::run(lines, window, Some(&pressure.gate), &run.stop, || {
         // Jobs finish immediately, so the start rate equals the completion rate.
@@ -227,21 +230,21 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
     let done = || pressure.started();
     // Let the workers finish first, so that fewer jobs have to be cancelled.
     let since = monotonic();
-    while done() < run.traces.jobs_count() && monotonic().saturating_sub(since) < SETTLING_MAX {
+    while done() < run.traces.jobs_count() && monotonic().saturating_sub(since) < DRAIN_TIMEOUT {
         thread::sleep(POLL_INTERVAL);
     }
-    let measured = ran.map_err(failed)?;
-    until(&run.stop, "the last jobs are done", || done() >= measured.done_ever)?;
+    let measured = ran.map_err(failure)?;
+    wait_until(&run.stop, "the last jobs are done", || done() >= measured.done_ever)?;
     workers.stop()?;
     let [(before, done_before), (after, done_after)] = &marks[..] else {
-        return Err(failed("the measurement has no start or end"));
+        return Err(failure("the measurement has no start or end"));
     };
     let used = after.since(before);
     let jobs = done_after.saturating_sub(*done_before);
     let per_s = jobs as f64 / used.secs;
     let per_job = |cores: f64| cores * used.secs * 1e6 / (jobs as f64).max(1.0);
     let server_us = used.server_cores.map(per_job);
-    let [p50, p99] = [0.5, 0.99].map(|quantile| millis(&measured.latency, quantile));
+    let [p50, p99] = [0.5, 0.99].map(|quantile| quantile_ms(&measured.latency, quantile));
     let errors = measured.failed.values().sum::<u64>();
     if session.json() {
         out.json(&json!({
@@ -311,15 +314,15 @@ fn submit_at_rate<T: Send + 'static>(
                 }
                 made
             };
-            thread::Builder::new().name("submits".into()).spawn(run).map_err(failed)
+            thread::Builder::new().name("submits".into()).spawn(run).map_err(failure)
         })
         .collect()
 }
 
-fn joined<T>(threads: Vec<JoinHandle<Vec<T>>>) -> Result<Vec<T>, Failure> {
+fn join_all<T>(threads: Vec<JoinHandle<Vec<T>>>) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     for thread in threads {
-        all.extend(thread.join().map_err(|_panic| failed("a submitter panicked"))?);
+        all.extend(thread.join().map_err(|_panic| failure("a submitter panicked"))?);
     }
     Ok(all)
 }
@@ -337,9 +340,9 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
         }
     })?;
     let client = credentials::client()?.seeds(addrs.iter().cloned()).build();
-    let client = client.map(Client::from).map_err(failed)?;
+    let client = client.map(Client::from).map_err(failure)?;
     narrate(&format!("latency: {} jobs/s for {} s", args.rate, args.secs));
-    let counts_from = monotonic() + load::seconds(2);
+    let counts_from = monotonic() + load::phase_duration(2);
     let ids = run.traces.block(LATENCY_BYTES);
     let submit = move |client: &Client, due: Duration| {
         let counts = due >= counts_from;
@@ -352,13 +355,13 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     };
     let halt = Arc::new(AtomicBool::new(false));
     let threads = submit_at_rate(&client, args.rate, &halt, submit)?;
-    let slept = run.stop.sleep(load::seconds(2) + load::seconds(args.secs));
+    let slept = run.stop.sleep(load::phase_duration(2) + load::phase_duration(args.secs));
     halt.store(true, Ordering::Relaxed);
-    let outcomes: Vec<(Duration, bool)> = joined(threads)?.into_iter().flatten().collect();
-    slept.map_err(failed)?;
+    let outcomes: Vec<(Duration, bool)> = join_all(threads)?.into_iter().flatten().collect();
+    slept.map_err(failure)?;
     let good = outcomes.iter().filter(|(_, is_good)| *is_good).count();
     let count = || delivered.lock().unwrap_or_else(PoisonError::into_inner).len();
-    until(&run.stop, "every job was delivered", || count() >= good as u64)?;
+    wait_until(&run.stop, "every job was delivered", || count() >= good as u64)?;
     workers.stop()?;
     client.close();
     let mut acknowledged = latencies();
@@ -369,15 +372,16 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     let errors = outcomes.len() - good;
     if session.json() {
         let figures = |histogram: &Histogram<u64>| -> Value {
-            json!({"p50_ms": millis(histogram, 0.5), "p90_ms": millis(histogram, 0.9),
-                "p99_ms": millis(histogram, 0.99), "max_ms": millis(histogram, 1.0)})
+            json!({"p50_ms": quantile_ms(histogram, 0.5), "p90_ms": quantile_ms(histogram, 0.9),
+                "p99_ms": quantile_ms(histogram, 0.99), "max_ms": quantile_ms(histogram, 1.0)})
         };
         out.json(&json!({
             "what": "latency", "nodes": addrs.len(), "workers": args.workers, "rate": args.rate,
-            "per_s": good as f64 / load::seconds(args.secs).as_secs_f64(), "errors": errors,
-            "p50_ms": millis(&delivered, 0.5), "p99_ms": millis(&delivered, 0.99),
+            "per_s": good as f64 / load::phase_duration(args.secs).as_secs_f64(), "errors": errors,
+            "p50_ms": quantile_ms(&delivered, 0.5), "p99_ms": quantile_ms(&delivered, 0.99),
             "acknowledged": figures(&acknowledged), "delivered": figures(&delivered),
-            "delivered_of_acknowledged": millis(&delivered, 0.5) / millis(&acknowledged, 0.5),
+            "delivered_of_acknowledged":
+                quantile_ms(&delivered, 0.5) / quantile_ms(&acknowledged, 0.5),
         }))?;
     } else {
         out.line(&format!(
@@ -394,8 +398,8 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
             Column::Right("MAX"),
         ]);
         for (name, histogram) in [("acknowledged", &acknowledged), ("delivered", &delivered)] {
-            let cells =
-                [0.5, 0.9, 0.99, 1.0].map(|quantile| format!("{:.2}", millis(histogram, quantile)));
+            let cells = [0.5, 0.9, 0.99, 1.0]
+                .map(|quantile| format!("{:.2}", quantile_ms(histogram, quantile)));
             table.row([vec![name.into()], cells.to_vec()].concat());
         }
         table.write(out, true)?;
@@ -413,11 +417,11 @@ fn nanos_since_start(moment: Duration) -> u64 {
 pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Outcome {
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     warn_of_memory(&dir);
-    let mut own = Own::start(args.nodes.into(), &dir, &run.traces).map_err(failed)?;
+    let mut own = Own::start(args.nodes.into(), &dir, &run.traces).map_err(failure)?;
     let seeds = own.addrs().to_vec();
     let client = |time| {
         let builder = Client::builder().seeds(seeds.iter().cloned()).request_timeout(time);
-        builder.build().map_err(failed)
+        builder.build().map_err(failure)
     };
     let (client, looks) = (client(FAILOVER_TIMEOUT)?, client(STATUS_TIMEOUT)?);
     let submit = |client: &Client, due: Duration| -> (JobId, Duration, Duration, bool) {
@@ -430,29 +434,29 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let mut threads = None;
     let mut kills = Vec::new();
     for number in 1..=args.kills {
-        until(&run.stop, "all nodes have caught up", || is_healthy(&looks))?;
+        wait_until(&run.stop, "all nodes have caught up", || is_healthy(&looks))?;
         if threads.is_none() {
             threads = Some(submit_at_rate(&client, args.rate, &halt, submit)?);
         }
-        run.stop.sleep(Duration::from_secs(2)).map_err(failed)?;
+        run.stop.sleep(Duration::from_secs(2)).map_err(failure)?;
         let mut found = None;
-        until(&run.stop, "there is a leader", || {
+        wait_until(&run.stop, "there is a leader", || {
             found = leader(&looks);
             found.is_some()
         })?;
         let leader = found.unwrap_or_default();
         narrate(&format!("failover: kill {number} of {}: the leader at {leader}", args.kills));
         kills.push(monotonic());
-        own.kill(&leader).map_err(failed)?;
-        run.stop.sleep(Duration::from_secs(2)).map_err(failed)?;
-        own.restart(&leader).map_err(failed)?;
+        own.kill(&leader).map_err(failure)?;
+        run.stop.sleep(Duration::from_secs(2)).map_err(failure)?;
+        own.restart(&leader).map_err(failure)?;
     }
     halt.store(true, Ordering::Relaxed);
-    let outcomes = joined(threads.unwrap_or_default())?;
+    let outcomes = join_all(threads.unwrap_or_default())?;
     let mut times: Vec<Duration> =
         outcomes.iter().filter(|(.., is_good)| *is_good).map(|(_, at, ..)| *at).collect();
     times.sort_unstable();
-    let kept = check_kept(&client, &outcomes)?;
+    let kept = check_jobs_exist(&client, &outcomes)?;
     client.close();
     looks.close();
     let gaps: Option<Vec<f64>> =
@@ -461,7 +465,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let ends_in_outage =
         outcomes.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
     let mut gaps = gaps.filter(|_| !ends_in_outage).ok_or_else(|| {
-        failed(
+        failure(
             "cannot measure the failover: acknowledgements had not started before a kill, or did \
              not resume after it. Try again on a less busy machine",
         )
@@ -478,8 +482,8 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
         out.json(&json!({
             "what": "failover", "nodes": args.nodes, "rate": args.rate, "kills": args.kills,
             "gap_median_ms": median, "gap_worst_ms": worst, "gaps_ms": gaps,
-            "per_s": times.len() as f64 / span(&times), "errors": errors, "acknowledged": kept, "lost": 0,
-            "p50_ms": millis(&latency, 0.5), "p99_ms": millis(&latency, 0.99), "max_ms": millis(&latency, 1.0),
+            "per_s": times.len() as f64 / time_span(&times), "errors": errors, "acknowledged": kept, "lost": 0,
+            "p50_ms": quantile_ms(&latency, 0.5), "p99_ms": quantile_ms(&latency, 0.99), "max_ms": quantile_ms(&latency, 1.0),
         }))?;
     } else {
         out.line(&format!(
@@ -505,7 +509,7 @@ fn longest_gap(times: &[Duration], kill: Duration) -> Option<Duration> {
         .max()
 }
 
-fn span(times: &[Duration]) -> f64 {
+fn time_span(times: &[Duration]) -> f64 {
     let ends = times.first().zip(times.last());
     ends.map_or(1.0, |(first, last)| {
         last.saturating_sub(*first).as_secs_f64().max(f64::MIN_POSITIVE)
@@ -528,16 +532,16 @@ fn is_healthy(client: &Client) -> bool {
 }
 
 /// Checks that every acknowledged job exists, and returns the job count.
-fn check_kept(
+fn check_jobs_exist(
     client: &Client,
     outcomes: &[(JobId, Duration, Duration, bool)],
 ) -> Result<usize, Failure> {
     let ids: Vec<JobId> =
         outcomes.iter().filter(|(.., is_good)| *is_good).map(|(id, ..)| *id).collect();
     for some in ids.chunks(1000) {
-        for (id, result) in some.iter().zip(client.cancel(some).map_err(failed)?) {
+        for (id, result) in some.iter().zip(client.cancel(some).map_err(failure)?) {
             result
-                .map_err(|refusal| failed(format!("acknowledged job {id} is gone: {refusal}")))?;
+                .map_err(|refusal| failure(format!("acknowledged job {id} is gone: {refusal}")))?;
         }
     }
     Ok(ids.len())

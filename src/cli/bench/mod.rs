@@ -41,7 +41,7 @@ const IN_FLIGHT_PER_CONNECTION: usize = 64;
 const CONNECTIONS_MAX: usize = 16;
 
 /// A plot has one point for each of these numbers of concurrent requests.
-const PLOTTED: [usize; 8] = [1, 4, 16, 64, 128, 256, 512, 1024];
+const PLOT_CONCURRENCIES: [usize; 8] = [1, 4, 16, 64, 128, 256, 512, 1024];
 
 /// Runs one node of the baseline (the floor) until the parent process exits.
 pub fn floor_node(args: &FloorNodeArgs) -> Outcome {
@@ -63,31 +63,31 @@ pub fn run(
     out: &mut Out,
 ) -> Outcome {
     match &args.verb {
-        BenchVerb::Submit(load) => {
-            of_session(&open()?, |session, run| of_cluster("submit", load, 1, session, run, out))
-        }
+        BenchVerb::Submit(load) => measure_with_session(&open()?, |session, run| {
+            measure_cluster("submit", load, 1, session, run, out)
+        }),
         BenchVerb::Batch(args) => {
-            let jobs = fitting(args)?;
-            of_session(&open()?, |session, run| {
-                of_cluster("batch", &args.load, jobs, session, run, out)
+            let jobs = jobs_per_request(args)?;
+            measure_with_session(&open()?, |session, run| {
+                measure_cluster("batch", &args.load, jobs, session, run, out)
             })
         }
         BenchVerb::Cycle(args) => {
-            of_session(&open()?, |session, run| job_loads::cycle(args, session, run, out))
+            measure_with_session(&open()?, |session, run| job_loads::cycle(args, session, run, out))
         }
-        BenchVerb::Latency(args) => {
-            of_session(&open()?, |session, run| job_loads::latency(args, session, run, out))
-        }
+        BenchVerb::Latency(args) => measure_with_session(&open()?, |session, run| {
+            job_loads::latency(args, session, run, out)
+        }),
         BenchVerb::Failover(args) => {
             measured(None, |run| job_loads::failover(args, json, run, out))
         }
-        BenchVerb::Floor(args) => measured(None, |run| of_baseline(args, json, run, out)),
+        BenchVerb::Floor(args) => measured(None, |run| measure_baseline(args, json, run, out)),
         BenchVerb::FloorNode(args) => floor_node(args),
     }
 }
 
 /// Returns the number of jobs per request. Fails if the request would be too large.
-fn fitting(args: &BatchArgs) -> Result<usize, Failure> {
+fn jobs_per_request(args: &BatchArgs) -> Result<usize, Failure> {
     let (jobs, payload) = (usize::from(args.jobs), args.load.rounds.payload);
     let body = Body::Payload(vec![0; payload].into());
     let job = NewJob::plain(new_id(), QueueName::default(), body);
@@ -102,7 +102,10 @@ fn fitting(args: &BatchArgs) -> Result<usize, Failure> {
     Err(Failure::new(Exit::Usage, why))
 }
 
-fn of_session(session: &Session, measure: impl FnOnce(&Session, &Run) -> Outcome) -> Outcome {
+fn measure_with_session(
+    session: &Session,
+    measure: impl FnOnce(&Session, &Run) -> Outcome,
+) -> Outcome {
     measured(Some(session), |run| measure(session, run))
 }
 
@@ -127,7 +130,10 @@ impl Plan<'_> {
     }
 
     /// Opens the connections and divides the requests in flight among them.
-    fn lines(&self, connect: impl Fn(usize) -> Result<Line, String>) -> Result<Vec<Line>, Failure> {
+    fn open_connections(
+        &self,
+        connect: impl Fn(usize) -> Result<Line, String>,
+    ) -> Result<Vec<Line>, Failure> {
         let count = self.connections();
         (0..count)
             .map(|number| {
@@ -138,9 +144,14 @@ impl Plan<'_> {
             .map_err(|why| Failure::new(Exit::Unreachable, why))
     }
 
-    fn round(&self, lines: Vec<Line>, servers: &Servers, stop: &Stop) -> Result<Round, Failure> {
-        let time = load::seconds(self.args.secs);
-        let window = Window { warm_up: load::seconds(1), time };
+    fn run_round(
+        &self,
+        lines: Vec<Line>,
+        servers: &Servers,
+        stop: &Stop,
+    ) -> Result<Round, Failure> {
+        let time = load::phase_duration(self.args.secs);
+        let window = Window { warm_up: load::phase_duration(1), time };
         let mut readings = Vec::new();
         let ran = load::run(lines, window, None, stop, || readings.push(servers.read()));
         let measured = ran.map_err(Failure::other)?;
@@ -151,12 +162,13 @@ impl Plan<'_> {
         Ok(Round { measured, secs: time.as_secs_f64(), used })
     }
 
-    fn baseline_round(&self, group: &Group, stop: &Stop) -> Result<Round, Failure> {
+    fn run_baseline_round(&self, group: &Group, stop: &Stop) -> Result<Round, Failure> {
         let payload = self.args.payload;
-        let lines =
-            self.lines(|places| baseline::connect(group.addr(), payload, self.batch, places))?;
+        let lines = self.open_connections(|places| {
+            baseline::connect(group.addr(), payload, self.batch, places)
+        })?;
         let servers = Servers { pids: Some(group.pids()), addrs: Vec::new() };
-        self.round(lines, &servers, stop)
+        self.run_round(lines, &servers, stop)
     }
 }
 
@@ -182,7 +194,7 @@ struct Medians {
 const QUANTILES: [f64; 5] = [0.5, 0.9, 0.99, 0.999, 1.0];
 
 impl Medians {
-    fn of(rounds: &[Round]) -> Self {
+    fn from_rounds(rounds: &[Round]) -> Self {
         let each = |figure: &dyn Fn(&Round) -> f64| median(rounds.iter().map(figure).collect());
         let known = |figure: &dyn Fn(&Round) -> Option<f64>| {
             rounds.iter().map(figure).collect::<Option<Vec<f64>>>().map(median)
@@ -260,7 +272,7 @@ fn table() -> Table {
 }
 
 /// Returns the directory for the floor's logs.
-fn floor_dir(args: &LoadArgs, session: &Session) -> PathBuf {
+fn baseline_dir(args: &LoadArgs, session: &Session) -> PathBuf {
     let beside = match &session.target().origin {
         Origin::Cluster(file) => file.parent().map(Path::to_owned),
         Origin::Given | Origin::Default => None,
@@ -277,7 +289,7 @@ fn start_baseline(nodes: usize, dir: &Path, run: &Run) -> Result<Group, Failure>
 }
 
 /// Measures the floor alone.
-fn of_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> Outcome {
+fn measure_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> Outcome {
     let nodes = usize::from(args.nodes);
     let dir = args.floor_dir.clone().unwrap_or_else(std::env::temp_dir);
     let group = start_baseline(nodes, &dir, run)?;
@@ -287,12 +299,12 @@ fn of_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> Outcom
     let repeats = args.rounds.repeats;
     for number in 1..=repeats {
         narrate(&format!("floor, {in_flight} in flight: round {number} of {repeats}"));
-        rounds.push(plan.baseline_round(&group, &run.stop)?);
+        rounds.push(plan.run_baseline_round(&group, &run.stop)?);
     }
-    let figures = Medians::of(&rounds);
+    let figures = Medians::from_rounds(&rounds);
     if json {
         let mut object = figures.json();
-        describe(&mut object, "floor", &plan, nodes);
+        add_plan_fields(&mut object, "floor", &plan, nodes);
         out.json(&object)?;
     } else {
         out.line(&headline("floor", &plan, nodes))?;
@@ -316,7 +328,7 @@ fn headline(what: &str, plan: &Plan<'_>, nodes: usize) -> String {
     )
 }
 
-fn describe(object: &mut Value, what: &str, plan: &Plan<'_>, nodes: usize) {
+fn add_plan_fields(object: &mut Value, what: &str, plan: &Plan<'_>, nodes: usize) {
     let about = json!({
         "what": what, "nodes": nodes, "in_flight": plan.in_flight, "connections": plan.connections(),
         "payload_bytes": plan.args.payload, "jobs_a_request": plan.batch,
@@ -332,7 +344,7 @@ struct Cluster {
     leader: String,
     nodes: usize,
     /// Whether all nodes are on this host, judging by their addresses.
-    is_here: bool,
+    is_local: bool,
     servers: Servers,
 }
 
@@ -347,14 +359,14 @@ impl Cluster {
         Ok(Self {
             leader: leader.addr.clone(),
             nodes: addrs.len(),
-            is_here: addrs.iter().all(|addr| cpu_usage::is_here(addr)),
+            is_local: addrs.iter().all(|addr| cpu_usage::is_here(addr)),
             servers: Servers::at(&addrs),
         })
     }
 }
 
 /// Measures a cluster and compares it with the floor.
-fn of_cluster(
+fn measure_cluster(
     what: &str,
     args: &LoadArgs,
     batch: usize,
@@ -363,7 +375,7 @@ fn of_cluster(
     out: &mut Out,
 ) -> Outcome {
     let cluster = Cluster::find(session)?;
-    let is_beside = cluster.is_here || args.floor_dir.is_some();
+    let is_beside = cluster.is_local || args.floor_dir.is_some();
     if !is_beside && !args.no_floor {
         narrate(
             "the nodes are on other hosts, so the floor is skipped (use --floor-dir DIR to measure \
@@ -371,10 +383,10 @@ fn of_cluster(
         );
     }
     let floor = (is_beside && !args.no_floor)
-        .then(|| start_baseline(cluster.nodes, &floor_dir(args, session), run))
+        .then(|| start_baseline(cluster.nodes, &baseline_dir(args, session), run))
         .transpose()?;
     let loads: Vec<usize> = match args.plot {
-        Some(_) => PLOTTED.to_vec(),
+        Some(_) => PLOT_CONCURRENCIES.to_vec(),
         None => vec![usize::from(args.rounds.in_flight)],
     };
     let mut points = [Vec::new(), Vec::new()];
@@ -427,14 +439,14 @@ fn compare(
             let submits = Submits::new(args.payload, batch, places, run.traces.block(args.payload));
             submits::connect(&cluster.leader, submits, places, &access)
         };
-        ours.push(plan.round(plan.lines(connect)?, &cluster.servers, &run.stop)?);
+        ours.push(plan.run_round(plan.open_connections(connect)?, &cluster.servers, &run.stop)?);
         run.cancel_jobs(session)?;
         if let Some(floor) = floor {
-            floors.push(plan.baseline_round(floor, &run.stop)?);
+            floors.push(plan.run_baseline_round(floor, &run.stop)?);
         }
     }
-    let floors = (!floors.is_empty()).then(|| Medians::of(&floors));
-    Ok((Medians::of(&ours), floors))
+    let floors = (!floors.is_empty()).then(|| Medians::from_rounds(&floors));
+    Ok((Medians::from_rounds(&ours), floors))
 }
 
 fn show(
@@ -451,7 +463,7 @@ fn show(
     });
     if json {
         let mut object = ours.json();
-        describe(&mut object, what, plan, cluster.nodes);
+        add_plan_fields(&mut object, what, plan, cluster.nodes);
         if let Some(object) = object.as_object_mut() {
             object.insert("floor".into(), floor.map_or(Value::Null, Medians::json));
             object.insert("share_of_floor".into(), json!(share));

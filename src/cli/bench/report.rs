@@ -6,7 +6,7 @@ use crate::cli::support::exit::narrate;
 use crate::collections;
 
 /// The statfs(2) types of tmpfs and ramfs.
-const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+const MEMORY_FS_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Returns the median, or NaN if there are no values.
 #[must_use]
@@ -30,7 +30,9 @@ pub fn shown(figure: Option<f64>, digits: usize) -> String {
 /// Warns if a directory is in memory, where a sync costs nothing.
 pub fn warn_of_memory(dir: &Path) {
     let kind = rustix::fs::statfs(dir).map(|found| found.f_type);
-    if kind.is_ok_and(|kind| IN_MEMORY.iter().any(|known| i128::from(kind) == i128::from(*known))) {
+    if kind.is_ok_and(|kind| {
+        MEMORY_FS_TYPES.iter().any(|known| i128::from(kind) == i128::from(*known))
+    }) {
         let dir = dir.display();
         narrate(&format!("{dir} is in memory, where a sync costs nothing: use a real disk"));
     }

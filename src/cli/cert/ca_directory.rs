@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::owned_files::{Readers, make_dir, write};
-use crate::cli::support::user_settings::settle;
+use crate::cli::support::user_settings::save_credentials;
 use crate::clock;
 use crate::collections;
 use crate::format::values;
 use crate::net::auth::peer_user;
 use crate::net::tls::{CA, CA_KEY, CERTIFICATE, Files, JOINED, KEY, PEERS, node_in_dir};
 use crate::transport::certificates::{Authority, Pair};
-use crate::transport::expiry::timestamp;
+use crate::transport::expiry::format_timestamp;
 use crate::transport::tls::{CaBundle, good_until, split_certificates};
 use crate::types::NodeId;
 
@@ -32,7 +32,7 @@ pub(in crate::cli) struct CaDirectory<'a> {
 impl<'a> CaDirectory<'a> {
     pub(in crate::cli) fn open(dir: &'a Path) -> Result<Self, Failure> {
         let pair = Pair { certificate: read(&dir.join(CA))?, key: read(&dir.join(CA_KEY))? };
-        let authority = Authority::new(&pair).map_err(|why| Failure::at(dir, why))?;
+        let authority = Authority::new(&pair).map_err(|why| Failure::at_path(dir, why))?;
         let signer = certificates_in(&dir.join(CA))?.swap_remove(0);
         Ok(Self { dir, authority, bundle: pair.certificate, signer })
     }
@@ -44,11 +44,11 @@ impl<'a> CaDirectory<'a> {
     /// Creates and verifies a node's key and certificate, then writes both to `folder`.
     pub(super) fn issue_node(&self, id: NodeId, addr: &str, folder: &Path) -> Result<(), Failure> {
         let made = self.authority.node(id, host_of(addr), clock::wall());
-        let Pair { certificate, key } = made.map_err(|why| Failure::at(self.dir, why))?;
+        let Pair { certificate, key } = made.map_err(|why| Failure::at_path(self.dir, why))?;
         // A joining node reads the CA from this chain, because its ticket has only the CA's hash.
         let chain = certificate + &self.signer;
         install_node(folder, id, &self.bundle, &chain, &key)?;
-        let until = timestamp(good_until(chain.as_bytes()).unwrap_or_default());
+        let until = format_timestamp(good_until(chain.as_bytes()).unwrap_or_default());
         let folder = folder.display();
         narrate(&format!(
             "raftq: issued a certificate for node {id}, valid until {until}: use --tls {folder}"
@@ -64,17 +64,17 @@ impl<'a> CaDirectory<'a> {
             verified.map_err(|why| format!("the new certificate would be invalid: {why}"))?;
             Ok(made.certificate + &made.key)
         });
-        made.map_err(|why| Failure::at(self.dir, why))
+        made.map_err(|why| Failure::at_path(self.dir, why))
     }
 
     /// Puts the CA and a new client certificate into this user's settings.
-    pub(super) fn issue_own(&self) -> Result<(), Failure> {
+    pub(super) fn issue_for_current_user(&self) -> Result<(), Failure> {
         let user = peer_user::name_of(rustix::process::geteuid().as_raw());
         let own = self.issue_client(&parse_name(&user).unwrap_or_else(|_| "operator".into()))?;
         let dir = self.dir.display();
         let otherwise =
             format!("raftq cert client NAME {dir}, and RAFTQ_CA={dir}/{CA} RAFTQ_CERT=NAME.pem");
-        settle(&self.bundle, &own, &otherwise);
+        save_credentials(&self.bundle, &own, &otherwise);
         Ok(())
     }
 
@@ -83,7 +83,7 @@ impl<'a> CaDirectory<'a> {
         for (id, addr, folder) in local_nodes(self.dir)? {
             self.issue_node(id, &addr, &folder)?;
         }
-        self.issue_own()
+        self.issue_for_current_user()
     }
 }
 
@@ -97,7 +97,10 @@ pub(in crate::cli) fn install_node(
 ) -> Result<(), Failure> {
     let files = Files { ca: ca.into(), certificate: chain.into(), key: key.into() };
     files.verify(dir, id).map_err(|why| {
-        Failure::at(dir, format!("no file was changed, because the new files are invalid: {why}"))
+        Failure::at_path(
+            dir,
+            format!("no file was changed, because the new files are invalid: {why}"),
+        )
     })?;
     make_dir(dir)?;
     // Write the certificate last, because `node --join` assumes that the other files exist if the
@@ -110,14 +113,14 @@ pub(in crate::cli) fn install_node(
 
 /// Finds node certificates in `dir` and `dir/node-N`. Returns each node's id, address and folder.
 pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, Failure> {
-    let (nodes, own) = (nodes(dir)?, node_in_dir(dir));
+    let (nodes, own) = (all_nodes(dir)?, node_in_dir(dir));
     if let Some(id) = own.filter(|own| !nodes.iter().any(|(id, _)| id == own)) {
         let text = format!(
             "this directory has a certificate for node {id}, but that node's \
             address is unknown"
         );
         let hint = format!("Record it: raftq cluster invite {id} --at HOST:PORT --tls DIR");
-        return Err(Failure::at(dir, text).hint(hint));
+        return Err(Failure::at_path(dir, text).hint(hint));
     }
     let mut found = Vec::new();
     for (id, addr) in nodes {
@@ -133,8 +136,8 @@ pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, 
 }
 
 /// Returns all initial and invited nodes with their latest addresses.
-pub(in crate::cli) fn nodes(dir: &Path) -> Result<Nodes, Failure> {
-    let mut nodes = [joined(dir)?, initial_nodes(dir)?].concat();
+pub(in crate::cli) fn all_nodes(dir: &Path) -> Result<Nodes, Failure> {
+    let mut nodes = [joined_nodes(dir)?, initial_nodes(dir)?].concat();
     collections::sort_by_key(&mut nodes, |(id, _)| *id);
     nodes.dedup_by_key(|(id, _)| *id);
     Ok(nodes)
@@ -143,7 +146,7 @@ pub(in crate::cli) fn nodes(dir: &Path) -> Result<Nodes, Failure> {
 /// Returns the nodes in the file `peers`, which only `cert init` creates.
 pub(super) fn initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
     let path = dir.join(PEERS);
-    node_list(&path).map_err(|failure| match path.exists() {
+    read_node_list(&path).map_err(|failure| match path.exists() {
         true => failure,
         false => failure
             .hint("Only the CA directory has this file. Run this command on the host with ca.key")
@@ -156,25 +159,25 @@ pub(super) fn initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
 }
 
 /// Returns the nodes that joined or moved after bootstrap.
-pub(in crate::cli) fn joined(dir: &Path) -> Result<Nodes, Failure> {
+pub(in crate::cli) fn joined_nodes(dir: &Path) -> Result<Nodes, Failure> {
     let path = dir.join(JOINED);
-    if path.exists() { node_list(&path) } else { Ok(Vec::new()) }
+    if path.exists() { read_node_list(&path) } else { Ok(Vec::new()) }
 }
 
-fn node_list(path: &Path) -> Result<Nodes, Failure> {
-    Ok(values::peers(&read(path)?).map_err(|why| Failure::at(path, why))?.0)
+fn read_node_list(path: &Path) -> Result<Nodes, Failure> {
+    Ok(values::peers(&read(path)?).map_err(|why| Failure::at_path(path, why))?.0)
 }
 
 /// Returns the certificates in a file; there is at least one.
 pub(super) fn certificates_in(path: &Path) -> Result<Vec<String>, Failure> {
     match split_certificates(read(path)?.as_bytes()) {
-        Ok(all) if all.is_empty() => Err(Failure::at(path, "it contains no certificate")),
-        split => split.map_err(|why| Failure::at(path, why)),
+        Ok(all) if all.is_empty() => Err(Failure::at_path(path, "it contains no certificate")),
+        split => split.map_err(|why| Failure::at_path(path, why)),
     }
 }
 
 pub(in crate::cli) fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|error| Failure::at(path, error))
+    fs::read_to_string(path).map_err(|error| Failure::at_path(path, error))
 }
 
 pub(super) fn host_of(addr: &str) -> &str {

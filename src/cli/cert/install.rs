@@ -43,12 +43,12 @@ pub(super) fn read_stdin() -> Result<String, Failure> {
         .map_err(|error| Failure::other(format!("standard input: {error}")))
 }
 
-pub(in crate::cli) fn ca(args: &InstallArgs) -> Outcome {
+pub(in crate::cli) fn install_ca(args: &InstallArgs) -> Outcome {
     let contents = args.contents()?;
     // Only certificates are copied, so a key in the input cannot become world-readable.
     let certificates = split_certificates(contents.as_bytes());
-    let bundle = certificates.map_err(|why| Failure::at(&args.file, why))?.concat();
-    CaBundle::new(bundle.as_bytes()).map_err(|why| Failure::at(&args.file, why))?;
+    let bundle = certificates.map_err(|why| Failure::at_path(&args.file, why))?.concat();
+    CaBundle::new(bundle.as_bytes()).map_err(|why| Failure::at_path(&args.file, why))?;
     replace_ca(&[args.dir()?], &bundle)?;
     Ok(Exit::Ok)
 }
@@ -87,20 +87,20 @@ fn check_still_valid(dir: &Path, bundle: &str) -> Result<(), Failure> {
             let text =
                 format!("{CA} was not replaced, because no CA in the new file signed {name}");
             let hint = format!("Replace {name} first: raftq {remedy} --help");
-            return Err(Failure::at(dir, text).hint(hint));
+            return Err(Failure::at_path(dir, text).hint(hint));
         }
     }
     Ok(())
 }
 
-pub(in crate::cli) fn client(args: &InstallArgs) -> Outcome {
+pub(in crate::cli) fn install_client(args: &InstallArgs) -> Outcome {
     let (contents, dir) = (args.contents()?, args.dir()?);
     let ca = read(&dir.join(CA))
         .map_err(|failure| failure.hint("Install the CA first: raftq cert install-ca --help"))?;
     let (ca, pem) = (ca.as_bytes(), contents.as_bytes());
     let verified = CaBundle::new(ca).and_then(|ca| ca.verify_client(pem));
     verified.and_then(|()| Connector::new(ca, Some((pem, pem)))).map_err(|why| {
-        Failure::at(
+        Failure::at_path(
             &dir,
             format!(
                 "{OWN} was not replaced, because the new certificate is \

@@ -158,8 +158,8 @@ pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
         }
         CertVerb::Revoke(args) => revoke::run(args),
         CertVerb::Rotate(step) => rotate::run(step),
-        CertVerb::InstallCa(args) => install::ca(args),
-        CertVerb::InstallClient(args) => install::client(args),
+        CertVerb::InstallCa(args) => install::install_ca(args),
+        CertVerb::InstallClient(args) => install::install_client(args),
     }
 }
 
@@ -176,9 +176,9 @@ fn init(args: &InitArgs) -> Outcome {
     if !dir.join(CA_KEY).exists() {
         if dir.join(CA).exists() {
             let text = "there is a ca.crt but no ca.key: use the CA directory or a new directory";
-            return Err(Failure::at(dir, text));
+            return Err(Failure::at_path(dir, text));
         }
-        let new = new_authority(clock::wall()).map_err(|why| Failure::at(dir, why))?;
+        let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
         let files = [(CA_KEY, &*new.key, Readers::Owner), (CA, &new.certificate, Readers::All)];
         write(dir, &files)?;
     }
@@ -188,12 +188,12 @@ fn init(args: &InitArgs) -> Outcome {
         let folder = if *all { dir.join(format!("node-{id}")) } else { dir.clone() };
         ca.issue_node(*id, addr, &folder)?;
     }
-    ca.issue_own().map(|()| Exit::Ok)
+    ca.issue_for_current_user().map(|()| Exit::Ok)
 }
 
 fn renew(ticket: &str, dir: &Path) -> Outcome {
     let text = if ticket == "-" { install::read_stdin()? } else { ticket.to_owned() };
-    let ticket = join::read(&text)?;
+    let ticket = join::read_ticket(&text)?;
     read(&dir.join(CERTIFICATE))?;
     if node_in_dir(dir).is_some_and(|node| node != NodeId(ticket.node)) {
         let (node, dir) = (ticket.node, dir.display());
@@ -205,21 +205,21 @@ fn renew(ticket: &str, dir: &Path) -> Outcome {
         return Err(Failure::usage(text)
             .hint("If this cluster has a new CA, install it first: raftq cert install-ca --help"));
     }
-    join::fetch(&ticket, dir).map(|()| Exit::Ok)
+    join::fetch_certificate(&ticket, dir).map(|()| Exit::Ok)
 }
 
 /// Runs `cluster invite`: records the invitation and prints its ticket.
 pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let dir = &args.tls;
     if !dir.join(CA_KEY).exists() || !dir.join(CERTIFICATE).exists() {
-        return Err(cannot_invite(dir));
+        return Err(cannot_invite_error(dir));
     }
     let ca = CaDirectory::open(dir)?;
     // The invited node will connect to this directory's node, and will trust only the signing CA.
     let chain = read(&dir.join(CERTIFICATE))?;
     let signer = CaBundle::new(ca.signer().as_bytes());
     signer.and_then(|signer| signer.verify_node(chain.as_bytes())).map_err(|why| {
-        Failure::at(
+        Failure::at_path(
             &dir.join(CERTIFICATE),
             format!(
                 "the invited node would reject this \
@@ -231,7 +231,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let peers = ca_directory::initial_nodes(dir)?;
     // A file that was written by hand has white space, which must not get into an address.
     let list = peer_list(&peers);
-    let joined = joined(args)?;
+    let joined = record_invited_node(args)?;
     let joins_at = joined.iter().find(|(id, _)| id.0 == args.node).map(|(_, addr)| addr.clone());
     let peers = [joined, peers].concat();
     let host = peers.iter().find(|(id, _)| id.0 == args.node);
@@ -247,14 +247,14 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut secret));
     drawn.map_err(|error| Failure::other(format!("cannot read /dev/urandom: {error}")))?;
     let invitation = Invitation::new(*node, host_of(addr), clock::wall());
-    let text = serde_json::to_string(&invitation).map_err(|error| Failure::at(dir, error))?;
+    let text = serde_json::to_string(&invitation).map_err(|error| Failure::at_path(dir, error))?;
     let invitations = dir.join(INVITATIONS);
     make_dir(&invitations)?;
-    forget_expired(&invitations);
+    remove_expired(&invitations);
     write(&invitations, &[(&file_name(&secret), &text, Readers::Owner)])?;
     let authority = fingerprint(ca.signer());
     let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
-    let text = ticket.to_text().map_err(|why| Failure::at(dir, why))?;
+    let text = ticket.to_text().map_err(|why| Failure::at_path(dir, why))?;
     narrate(&format!(
         "raftq: this ticket for node {node} can be used once and expires in {} minutes. On that \
          node's host, run: raftq node --join TICKET --data DIR (add --replace to replace a lost \
@@ -266,13 +266,13 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
 }
 
 /// Explains how to get a directory that can issue tickets, for example after `cert init --all`.
-fn cannot_invite(dir: &Path) -> Failure {
+fn cannot_invite_error(dir: &Path) -> Failure {
     let missing = if dir.join(CA_KEY).exists() { CERTIFICATE } else { CA_KEY };
     let text = format!(
         "cannot issue a ticket: there is no {missing}. Tickets are redeemed by a running node \
          whose --tls directory also holds the CA"
     );
-    Failure::at(dir, text)
+    Failure::at_path(dir, text)
         .hint(format!(
             "If you ran raftq cert init --all, copy {CA_KEY} and {PEERS} from its output \
              directory into one node's --tls directory. Then run this command on that node's \
@@ -283,8 +283,8 @@ fn cannot_invite(dir: &Path) -> Failure {
 }
 
 /// Records the invited node's address. Returns the nodes that joined or moved after bootstrap.
-fn joined(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
-    let mut joined = ca_directory::joined(&args.tls)?;
+fn record_invited_node(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
+    let mut joined = ca_directory::joined_nodes(&args.tls)?;
     if let Some(at) = &args.at {
         joined.retain(|(id, _)| id.0 != args.node);
         joined.push((NodeId(args.node), at.clone()));
@@ -294,7 +294,7 @@ fn joined(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
 }
 
 /// Deletes expired invitations.
-fn forget_expired(invitations: &Path) {
+fn remove_expired(invitations: &Path) {
     let files = fs::read_dir(invitations).into_iter().flatten().flatten();
     for path in files.map(|file| file.path()) {
         let invitation = fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
@@ -309,7 +309,7 @@ fn own_address(dir: &Path, peers: &[(NodeId, String)]) -> Result<String, Failure
     let own = node_in_dir(dir);
     let found = own.and_then(|own| peers.iter().find(|(id, _)| *id == own));
     let missing = || {
-        Failure::at(
+        Failure::at_path(
             &dir.join(CERTIFICATE),
             "this certificate's node is not in the \
         list of peers",

@@ -11,7 +11,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::session::Session;
 use crate::format::values::Addresses;
 use crate::jobs::access::{KeyChange, TokenId};
-use crate::transport::tls::{client_of, node_of};
+use crate::transport::tls::{client_name_in, node_of};
 
 /// Options of `cert revoke`.
 #[derive(Clone, Debug, Args)]
@@ -30,7 +30,7 @@ pub struct RevokeArgs {
 }
 
 pub(in crate::cli) fn run(args: &RevokeArgs) -> Outcome {
-    let name = name_in(&args.certificate)?;
+    let name = certificate_name(&args.certificate)?;
     let target = Target::from_env(args.addrs.as_ref())?;
     let session = Session::open(target, args.timeout, false)?;
     session.change_keys(KeyChange::Revoke(TokenId::for_certificate(&name)))?;
@@ -38,7 +38,7 @@ pub(in crate::cli) fn run(args: &RevokeArgs) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn name_in(value: &str) -> Result<String, Failure> {
+fn certificate_name(value: &str) -> Result<String, Failure> {
     if !value.contains(['.', '/']) {
         let invalid = |why| Failure::usage(format!("invalid name `{value}`: expected {why}"));
         return parse_name(value).map_err(invalid);
@@ -49,7 +49,7 @@ fn name_in(value: &str) -> Result<String, Failure> {
         return Err(Failure::usage(format!("{value} is the certificate of node {node}"))
             .hint(format!("To revoke it, remove the node: raftq cluster remove {node}")));
     }
-    client_of(pem.as_bytes()).ok_or_else(|| {
+    client_name_in(pem.as_bytes()).ok_or_else(|| {
         Failure::usage(format!("{value} contains no certificate named NAME.client.raftq"))
     })
 }

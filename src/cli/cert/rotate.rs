@@ -15,7 +15,7 @@ use std::{fs, io};
 
 use clap::{Args, Subcommand};
 
-use crate::cli::cert::ca_directory::{CaDirectory, certificates_in, local_nodes, nodes, read};
+use crate::cli::cert::ca_directory::{CaDirectory, all_nodes, certificates_in, local_nodes, read};
 use crate::cli::cert::install::replace_ca;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -92,9 +92,9 @@ pub(in crate::cli) fn run(step: &RotateStep) -> Outcome {
 /// key is lost.
 fn start(dir: &Path) -> Result<(), Failure> {
     let mut bundle = certificates_in(&dir.join(CA))?;
-    let folders = folders(dir)?;
+    let folders = certificate_dirs(dir)?;
     if !dir.join(NEXT_CA).exists() {
-        let new = new_authority(clock::wall()).map_err(|why| Failure::at(dir, why))?;
+        let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
         let key = (NEXT_CA_KEY, &*new.key, Readers::Owner);
         write(dir, &[key, (NEXT_CA, &new.certificate, Readers::All)])?;
     }
@@ -114,7 +114,7 @@ fn start(dir: &Path) -> Result<(), Failure> {
 fn switch(args: &CheckedStep) -> Result<(), Failure> {
     let dir = &args.dir;
     if !dir.join(NEXT_CA).exists() {
-        return Err(Failure::at(dir, "there is no new CA to switch to")
+        return Err(Failure::at_path(dir, "there is no new CA to switch to")
             .hint("To begin a rotation: raftq cert rotate start DIR")
             .hint("To complete an interrupted switch: raftq cert reissue DIR"));
     }
@@ -124,7 +124,7 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
     bundle.insert(0, next);
     let pair = Pair { certificate: bundle.concat(), key: read(&dir.join(NEXT_CA_KEY))? };
     let probe = Authority::new(&pair).and_then(|ca| ca.client("ca-rotation", clock::wall()));
-    let probe = probe.map_err(|why| Failure::at(&dir.join(NEXT_CA_KEY), why))?;
+    let probe = probe.map_err(|why| Failure::at_path(&dir.join(NEXT_CA_KEY), why))?;
     local_nodes(dir)?;
     check_nodes(args, &pair.certificate, Some(&probe), "accept certificates of the new CA")
         .map_err(|failure| {
@@ -136,12 +136,13 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
 
     write(dir, &[(CA_KEY, &pair.key, Readers::Owner), (CA, &pair.certificate, Readers::All)])?;
     for name in [NEXT_CA, NEXT_CA_KEY] {
-        fs::remove_file(dir.join(name)).map_err(|error| Failure::at(&dir.join(name), error))?;
+        fs::remove_file(dir.join(name))
+            .map_err(|error| Failure::at_path(&dir.join(name), error))?;
     }
     // A ticket from before the rotation must not yield a certificate signed by the new CA.
     match fs::remove_dir_all(dir.join(INVITATIONS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(Failure::at(&dir.join(INVITATIONS), error));
+            return Err(Failure::at_path(&dir.join(INVITATIONS), error));
         }
         Ok(()) | Err(_) => {}
     }
@@ -157,7 +158,7 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
 fn finish(args: &CheckedStep) -> Result<(), Failure> {
     let dir = &args.dir;
     if dir.join(NEXT_CA).exists() {
-        return Err(Failure::at(dir, "the old CA still signs certificates")
+        return Err(Failure::at_path(dir, "the old CA still signs certificates")
             .hint("Switch to the new CA first: raftq cert rotate switch DIR"));
     }
     let ca = CaDirectory::open(dir)?;
@@ -169,7 +170,7 @@ fn finish(args: &CheckedStep) -> Result<(), Failure> {
             )
         },
     )?;
-    replace_ca(&folders(dir)?, ca.signer())?;
+    replace_ca(&certificate_dirs(dir)?, ca.signer())?;
     narrate(&format!(
         "raftq: removed the old CA. Nodes and clients still trust it until you install {}/{CA} on \
          each of them (raftq cert install-ca)",
@@ -179,7 +180,7 @@ fn finish(args: &CheckedStep) -> Result<(), Failure> {
 }
 
 /// Returns `dir` and the `node-N` folders in it.
-fn folders(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn certificate_dirs(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let nodes = local_nodes(dir)?.into_iter().map(|(.., folder)| folder);
     Ok(nodes.filter(|folder| folder != dir).chain([dir.to_owned()]).collect())
 }
@@ -195,9 +196,10 @@ fn check_nodes(
         return Ok(());
     }
     let own = own.map(|own| (own.certificate.as_bytes(), own.key.as_bytes()));
-    let mut tls = Connector::new(ca.as_bytes(), own).map_err(|why| Failure::at(&args.dir, why))?;
+    let mut tls =
+        Connector::new(ca.as_bytes(), own).map_err(|why| Failure::at_path(&args.dir, why))?;
     tls.allow_plain(OrPlain::Never);
-    let mut waiting = nodes(&args.dir)?;
+    let mut waiting = all_nodes(&args.dir)?;
     waiting.retain(|(id, _)| !args.skip.contains(&id.0));
     let deadline = Deadline::after(Some(CHECK_TIMEOUT));
     loop {

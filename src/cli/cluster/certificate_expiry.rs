@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cli::support::credentials;
 use crate::clock;
 use crate::format::number::Number;
-use crate::transport::expiry::{Expiry, State, timestamp};
+use crate::transport::expiry::{Expiry, State, format_timestamp};
 use crate::transport::inspection::expiries_at;
 use crate::types::NodeId;
 use crate::wire::message::ClusterStatus;
@@ -39,17 +39,20 @@ impl Certificates {
 
     /// Returns one line for each expired or expiring certificate.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.0.iter().flat_map(|(id, expiry)| lines(&format!("node {id}"), expiry)).collect()
+        self.0
+            .iter()
+            .flat_map(|(id, expiry)| expiry_warnings(&format!("node {id}"), expiry))
+            .collect()
     }
 
-    pub(super) fn shapes(&self) -> Vec<CertificateShape> {
+    pub(super) fn to_shapes(&self) -> Vec<CertificateShape> {
         let now = clock::wall();
         let shape = |(id, expiry): &(NodeId, Expiry)| CertificateShape {
             node: Number(id.0),
             state: expiry.node.state(now),
-            expires: timestamp(expiry.node.not_after),
+            expires: format_timestamp(expiry.node.not_after),
             ca_state: expiry.ca.map(|ca| ca.state(now)),
-            ca_expires: expiry.ca.map(|ca| timestamp(ca.not_after)),
+            ca_expires: expiry.ca.map(|ca| format_timestamp(ca.not_after)),
         };
         self.0.iter().map(shape).collect()
     }
@@ -59,7 +62,7 @@ impl Certificates {
 pub(super) fn warnings_at(addrs: &[String]) -> Vec<String> {
     let addrs: Vec<&str> = addrs.iter().map(String::as_str).collect();
     let found = addrs.iter().zip(inspect(&addrs));
-    found.filter_map(|(addr, expiry)| Some(lines(addr, &expiry?))).flatten().collect()
+    found.filter_map(|(addr, expiry)| Some(expiry_warnings(addr, &expiry?))).flatten().collect()
 }
 
 /// Connects only if the user has TLS settings. A node without TLS would count the handshake as
@@ -70,7 +73,7 @@ fn inspect(addrs: &[&str]) -> Vec<Option<Expiry>> {
     if has_ca { expiries_at(addrs, INSPECTION_TIMEOUT) } else { Vec::new() }
 }
 
-fn lines(node: &str, expiry: &Expiry) -> Vec<String> {
+fn expiry_warnings(node: &str, expiry: &Expiry) -> Vec<String> {
     let warnings = expiry.warnings(clock::wall());
     warnings.iter().map(|warning| format!("{node}: {}", warning.text)).collect()
 }

@@ -8,7 +8,7 @@ use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::client::reads::Page;
 use crate::collections::CollectExt;
-use crate::format::display::{counted_jobs, plain};
+use crate::format::display::{format_job_count, plain};
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, NodeId, WorkerId};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Reply, Request};
@@ -21,24 +21,28 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns warnings about the jobs that stopping `nodes` would interrupt, one line each.
 pub(super) fn warnings(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Vec<String> {
-    find(nodes, loses_quorum, session).unwrap_or_else(|failure| {
+    collect_warnings(nodes, loses_quorum, session).unwrap_or_else(|failure| {
         vec![format!("raftq: cannot list the jobs that would be interrupted: {}", failure.message)]
     })
 }
 
-fn find(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Result<Vec<String>, Failure> {
+fn collect_warnings(
+    nodes: &[NodeId],
+    loses_quorum: bool,
+    session: &Session,
+) -> Result<Vec<String>, Failure> {
     let program = session.program();
     let built_in = nodes.iter().copied().map(WorkerId::built_in).collect_set();
     let mut lines = Vec::new();
     for worker in &built_in {
         lines.extend(warning(
-            &running(Some(worker.clone()), session)?,
+            &running_jobs(Some(worker.clone()), session)?,
             &format!("on worker {worker}, which stops with its node"),
             &format!("To let them finish first: {program} worker drain {worker} --wait"),
         ));
     }
     if loses_quorum {
-        let (mut page, leased) = (running(None, session)?, leased(session)?);
+        let (mut page, leased) = (running_jobs(None, session)?, leased_jobs(session)?);
         let is_listed = |job: &JobView| job.worker.as_ref().is_some_and(|it| built_in.contains(it));
         page.jobs.retain(|job| !is_listed(job) && !leased.contains(&job.id));
         lines.extend(warning(
@@ -53,7 +57,7 @@ fn find(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Result<Vec<S
     Ok(lines)
 }
 
-fn running(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure> {
+fn running_jobs(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure> {
     let (status, limit) = (Some(Status::Running), u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX));
     let filter = Filter { status, worker, limit, previews: true, ..Filter::default() };
     let request = Request::ListJobs(Box::new(filter));
@@ -62,7 +66,7 @@ fn running(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure>
 }
 
 /// Returns the jobs that have a long lease. A cluster below level 8 has none.
-fn leased(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
+fn leased_jobs(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
     let request = Request::ListLeases { job: None, worker: None };
     let reply = session.client().call(request, CallOptions::timeout(LOOKUP_TIMEOUT));
     let refusal = reply.as_ref().err().and_then(|error| error.refusal());
@@ -80,7 +84,7 @@ fn warning(page: &Page, which: &str, remedy: &str) -> Vec<String> {
         return Vec::new();
     }
     let at_least = if page.next.is_some() { "at least " } else { "" };
-    let count = counted_jobs(page.jobs.len() as u64);
+    let count = format_job_count(page.jobs.len() as u64);
     let mut lines = vec![format!("raftq: stopping would interrupt {at_least}{count} {which}:")];
     lines.extend(page.jobs.iter().take(NAMED_MAX).map(row));
     if page.jobs.len() > NAMED_MAX {

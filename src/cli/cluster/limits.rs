@@ -98,7 +98,7 @@ pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -
     }
     let lease = match args.lease {
         Some(lease) => lease,
-        None => leases::default(session)?,
+        None => leases::default_lease(session)?,
     };
     // The lease purges nothing.
     let retention = LimitsChange { lease: None, ..change };
@@ -146,10 +146,10 @@ fn show(
     for (name, value) in [
         ("finished-keep", limits.finished_count_max.to_string()),
         ("finished-age", format_ms(limits.finished_age_ms_max)),
-        ("finished-bytes", size(limits.finished_bytes_max)),
+        ("finished-bytes", format_size(limits.finished_bytes_max)),
         ("dead-age", format_ms(limits.dead_age_ms_max)),
-        ("dead-bytes", size(limits.dead_bytes_max)),
-        ("resident-max", size(limits.resident_bytes_max)),
+        ("dead-bytes", format_size(limits.dead_bytes_max)),
+        ("resident-max", format_size(limits.resident_bytes_max)),
         ("lease", lease.to_string()),
     ] {
         table.row(vec![name.into(), value]);
@@ -162,7 +162,7 @@ fn show(
 }
 
 /// Writes a size exactly, in the largest unit that divides it.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.into_iter().find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
     unit.map_or_else(|| bytes.to_string(), |(shift, name)| format!("{}{name}", bytes >> shift))
@@ -181,7 +181,7 @@ pub(crate) fn memory_warning(limits: &Limits) -> Option<String> {
             "{} can be reached only by payloads on disk. In memory, finished jobs and failed jobs \
              are each limited to a quarter of --resident-max ({})",
             above.join(" and "),
-            size(share)
+            format_size(share)
         )
     })
 }

@@ -28,7 +28,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const CHECKS_MIN: u64 = 5;
 
 /// The same, while all nodes are alive. The followers dial a restarted node within a second.
-const LOOKS_MIN_IF_ALIVE: u64 = 20;
+const CHECKS_MIN_IF_ALIVE: u64 = 20;
 
 /// Options of `cluster remove`.
 #[derive(Clone, Debug, Args)]
@@ -82,7 +82,7 @@ pub(in crate::cli) fn remove(args: &RemoveArgs, session: &Session, out: &mut Out
 
 /// Runs `cluster may-stop`. Older leaders do not report which nodes are in sync. In that case,
 /// `is_ready` asks each node directly.
-pub(super) fn may_stop(
+pub(super) fn run_may_stop(
     args: &MayStopArgs,
     is_ready: &dyn Fn(&str) -> bool,
     session: &Session,
@@ -100,7 +100,7 @@ pub(super) fn may_stop(
             }
             let voters = || health.status.voters();
             if voters().all(|it| it.is_alive) && health.status.in_sync.len() < voters().count() {
-                looks_min = LOOKS_MIN_IF_ALIVE;
+                looks_min = CHECKS_MIN_IF_ALIVE;
             }
             check_quorum(&health, &ids, goal, is_ready)
         });

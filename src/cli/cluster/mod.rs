@@ -38,22 +38,22 @@ use crate::wire::message::{ClusterStatus, NodeStatus};
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum timeout for one node's readiness check.
-const READY_TIME_MAX: Duration = Duration::from_secs(2);
+const READY_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The system's resolver waits 5 s for a silent name server before it asks the next one.
-const LOOKUP_TIME_MAX: Duration = Duration::from_secs(8);
+const LOOKUP_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
 /// Minimum timeout for a readiness check, even if the deadline has passed.
-const READY_TIME_MIN: Duration = Duration::from_millis(500);
+const READY_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A leader abandons a transfer after an election timeout, which a busy node can miss. `transfer`
 /// therefore asks again after this long.
-const TRANSFER_TIME: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 const TRANSFERS_MAX: u32 = 4;
 
 /// The table shows this many hex digits of a digest. `--json` prints the whole digest.
-const DIGEST_SHOWN: usize = 12;
+const DIGEST_DIGITS_SHOWN: usize = 12;
 
 /// Options of `cluster`.
 #[derive(Clone, Debug, Args)]
@@ -165,10 +165,10 @@ impl ClusterArgs {
 
 pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        ClusterVerb::Status(args) => status(args, session, out),
-        ClusterVerb::Leader => leader(session, out),
-        ClusterVerb::Ready(args) => ready(args, session, out),
-        ClusterVerb::Transfer(args) => transfer(args, session, out),
+        ClusterVerb::Status(args) => run_status(args, session, out),
+        ClusterVerb::Leader => run_leader(session, out),
+        ClusterVerb::Ready(args) => run_ready(args, session, out),
+        ClusterVerb::Transfer(args) => run_transfer(args, session, out),
         ClusterVerb::Remove(args) => members::remove(args, session, out),
         ClusterVerb::MayStop(args) => {
             let tls = credentials::encryption()?;
@@ -177,14 +177,14 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
                 one_request::look_up(
                     &names,
                     &[addr.to_owned()],
-                    deadline.left_at_most(LOOKUP_TIME_MAX),
+                    deadline.left_at_most(LOOKUP_TIMEOUT_MAX),
                 );
-                ask_ready(&names, addr, tls.as_ref(), READY_TIME_MAX).is_ok()
+                check_ready(&names, addr, tls.as_ref(), READY_TIMEOUT_MAX).is_ok()
             };
-            members::may_stop(args, &is_ready, session, out)
+            members::run_may_stop(args, &is_ready, session, out)
         }
         ClusterVerb::Limits(args) => limits::run(args, session, out),
-        ClusterVerb::Level(args) => level(args, session, out),
+        ClusterVerb::Level(args) => run_level(args, session, out),
         #[cfg(feature = "tls")]
         ClusterVerb::Invite(args) => cert::invite(args, out),
     }
@@ -193,11 +193,11 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
 #[must_use]
 pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
-    fault_in(&Health::of(status.clone()), alive_min)
+    health_problem(&Health::from_status(status.clone()), alive_min)
 }
 
 /// Like [`fault`], with all findings. An unreachable node counts only towards `alive_min`.
-fn fault_in(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
+fn health_problem(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
     let Health { status, findings } = health;
     if !status.from_leader {
         let who = status.node;
@@ -223,7 +223,7 @@ fn fault_in(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)>
     })
 }
 
-fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
+fn run_status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let mut last: Option<Result<Health, Failure>> = None;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
@@ -232,7 +232,7 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
         let wanted = |Health { status, .. }: &Health| {
             if args.wait { Some(args.alive.unwrap_or(status.nodes.len())) } else { args.alive }
         };
-        let is_well = seen.as_ref().is_ok_and(|seen| fault_in(seen, wanted(seen)).is_none());
+        let is_well = seen.as_ref().is_ok_and(|seen| health_problem(seen, wanted(seen)).is_none());
         let retries = seen.as_ref().is_ok()
             || seen.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable);
         if is_well || !args.wait || !retries || deadline.has_passed() {
@@ -241,7 +241,7 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
             let seen = seen.map_err(|failure| with_certificate_hints(failure, session))?;
             let (seen, behind) = measure_catch_up(seen, deadline, session);
             let shown = show(&seen, &behind, session, out);
-            return match fault_in(&seen, wanted(&seen)) {
+            return match health_problem(&seen, wanted(&seen)) {
                 None => shown.map(|()| Exit::Ok),
                 // An unhealthy cluster takes precedence over an output error.
                 Some((exit, why)) => Err(Failure::new(exit, why)),
@@ -283,7 +283,7 @@ fn measure_catch_up(
         return (health, Vec::new());
     }
     std::thread::sleep(deadline.left_at_most(LAG_PAUSE));
-    match session.health(Some(deadline.left_at_most(READY_TIME_MAX))) {
+    match session.health(Some(deadline.left_at_most(READY_TIMEOUT_MAX))) {
         Ok(second) => {
             let behind = behind(first, &second.status, LAG_PAUSE);
             (second, behind)
@@ -301,7 +301,7 @@ fn show(
     let certificates = Certificates::inspect(status);
     if session.json() {
         let cluster = ClusterShape::new(status, behind).with_findings(findings);
-        out.json(&StatusShape { cluster, certificates: certificates.shapes() })?;
+        out.json(&StatusShape { cluster, certificates: certificates.to_shapes() })?;
         return out.flush();
     }
     let leader = match status.leader {
@@ -322,7 +322,7 @@ fn show(
         Column::Left("DIGEST"),
     ]);
     for node in &status.nodes {
-        let digest: String = node.digest.chars().take(DIGEST_SHOWN).collect();
+        let digest: String = node.digest.chars().take(DIGEST_DIGITS_SHOWN).collect();
         let digest =
             if digest.is_empty() { digest } else { format!("{digest} at {}", node.digest_index) };
         table.row(vec![
@@ -355,7 +355,7 @@ fn show(
     out.flush()
 }
 
-fn leader(session: &Session, out: &mut Out) -> Outcome {
+fn run_leader(session: &Session, out: &mut Out) -> Outcome {
     let status = session.status()?;
     let (Some(leader), true) = (status.leader, status.from_leader) else {
         return Err(Failure::new(Exit::Unreachable, "there is no leader"));
@@ -379,7 +379,7 @@ struct TransferShape {
     to: Number,
 }
 
-fn transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcome {
+fn run_transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcome {
     let term = session.status()?.term;
     let to = session.transfer(args.to.map(NodeId)).map_err(|failure| match args.to {
         Some(to) if failure.exit == Exit::Failure => failure.hint(format!(
@@ -401,7 +401,7 @@ fn transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Waits for the first leader after `term`, and fails unless it is the expected one.
 fn await_leader(expected: NodeId, term: Term, session: &Session) -> Result<(), Failure> {
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
-    let (mut tries, mut deadline) = (1, Deadline::after(Some(TRANSFER_TIME)));
+    let (mut tries, mut deadline) = (1, Deadline::after(Some(TRANSFER_TIMEOUT)));
     loop {
         let status = session.status()?;
         let leader = status.leader.filter(|_| status.from_leader);
@@ -417,7 +417,7 @@ fn await_leader(expected: NodeId, term: Term, session: &Session) -> Result<(), F
         if deadline.has_passed() {
             // The next status shows the outcome, also if the last try is still in progress.
             let _is_rejected = session.transfer(Some(expected)).is_err();
-            (tries, deadline) = (tries + 1, Deadline::after(Some(TRANSFER_TIME)));
+            (tries, deadline) = (tries + 1, Deadline::after(Some(TRANSFER_TIMEOUT)));
         }
         std::thread::sleep(deadline.left_at_most(interval.next_pause()));
     }
@@ -431,7 +431,7 @@ struct LevelShape {
     waits_for: Vec<Number>,
 }
 
-fn level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
+fn run_level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.hold || args.release {
         session.hold_level(args.hold)?;
     }
@@ -491,18 +491,18 @@ struct ReadyShape<'a> {
     why: Option<&'a str>,
 }
 
-fn ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
+fn run_ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let addrs = &session.target().addrs;
     let tls = credentials::encryption()?;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
     let names = Names::default();
-    one_request::look_up(&names, addrs, deadline.left_at_most(LOOKUP_TIME_MAX));
+    one_request::look_up(&names, addrs, deadline.left_at_most(LOOKUP_TIMEOUT_MAX));
     loop {
         let answers: Vec<Result<(), String>> = addrs
             .iter()
             .map(|addr| {
-                ask_ready(&names, addr, tls.as_ref(), deadline.left_at_most(READY_TIME_MAX))
+                check_ready(&names, addr, tls.as_ref(), deadline.left_at_most(READY_TIMEOUT_MAX))
             })
             .collect();
         let missing = answers.iter().filter(|answer| answer.is_err()).count();
@@ -540,14 +540,14 @@ fn show_ready(
 }
 
 /// Checks one node with `GET /readyz`, as a load balancer would.
-fn ask_ready(
+fn check_ready(
     names: &Names,
     addr: &str,
     tls: Option<&Connector>,
     time: Duration,
 ) -> Result<(), String> {
-    let time = time.max(READY_TIME_MIN);
-    let (status, body) = one_request::ask_with(names, addr, "/readyz", None, tls, time)?;
+    let time = time.max(READY_TIMEOUT_MIN);
+    let (status, body) = one_request::request_with_names(names, addr, "/readyz", None, tls, time)?;
     parse_readiness(status, &body)
 }
 

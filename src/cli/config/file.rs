@@ -80,9 +80,9 @@ impl ConfigFile {
                 ));
             }
             let name = key.replace('_', "-");
-            let Some(flag) = flags_of(verb).find(|flag| key_of(flag) == name) else {
+            let Some(flag) = configurable_flags(verb).find(|flag| key_of(flag) == name) else {
                 let all = format!("The keys are the long flags: raftq {} --help", verb.get_name());
-                let why = format!("unknown key; the nearest is `{}`", nearest(&name, verb));
+                let why = format!("unknown key; the nearest is `{}`", closest_key(&name, verb));
                 return Err(wrong(&why).hint(all));
             };
             if let Some(first) = settings.iter().find(|it| it.flag == flag) {
@@ -109,7 +109,7 @@ impl ConfigFile {
 
 impl Setting<'_> {
     /// Converts the setting to command-line arguments.
-    pub(in crate::cli) fn words(&self) -> Vec<String> {
+    pub(in crate::cli) fn to_args(&self) -> Vec<String> {
         let flag = format!("--{}", key_of(self.flag));
         if is_switch(self.flag) {
             Vec::from_iter((self.values == ["true"]).then_some(flag))
@@ -122,7 +122,7 @@ impl Setting<'_> {
 }
 
 /// Returns the flags that a config file may set. The subcommand must already be built.
-pub(super) fn flags_of(verb: &Command) -> impl Iterator<Item = &Arg> {
+pub(super) fn configurable_flags(verb: &Command) -> impl Iterator<Item = &Arg> {
     let is_key = |flag: &&Arg| !flag.is_hide_set() && !["", "help", FLAG].contains(&key_of(flag));
     // Global options apply only to clients. A node would silently ignore them.
     let asks = verb.get_name() != "node";
@@ -148,10 +148,10 @@ fn takes_commas(flag: &Arg) -> bool {
     names.iter().any(|name| name.contains(",...") || name.contains("ADDRS"))
 }
 
-fn nearest<'a>(name: &str, verb: &'a Command) -> &'a str {
+fn closest_key<'a>(name: &str, verb: &'a Command) -> &'a str {
     let name = name.to_ascii_lowercase();
     let likeness = |key: &str| strsim::jaro_winkler(&name, key);
-    let keys = flags_of(verb).map(key_of);
+    let keys = configurable_flags(verb).map(key_of);
     keys.max_by(|one, other| likeness(one).total_cmp(&likeness(other))).unwrap_or_default()
 }
 
@@ -161,9 +161,10 @@ fn values_for(flag: &Arg, value: &DeValue<'_>) -> Result<Vec<String>, String> {
         return Ok(vec![is_on.to_string()]);
     }
     let values = match value.as_array() {
-        None => vec![word(value)?],
+        None => vec![value_to_arg(value)?],
         Some(list) => {
-            let words = list.iter().map(|it| word(it.get_ref())).collect::<Result<Vec<_>, _>>()?;
+            let words =
+                list.iter().map(|it| value_to_arg(it.get_ref())).collect::<Result<Vec<_>, _>>()?;
             if matches!(flag.get_action(), ArgAction::Append) {
                 words
             } else if takes_commas(flag) {
@@ -173,11 +174,11 @@ fn values_for(flag: &Arg, value: &DeValue<'_>) -> Result<Vec<String>, String> {
             }
         }
     };
-    values.iter().try_for_each(|value| try_value(flag, value))?;
+    values.iter().try_for_each(|value| validate_value(flag, value))?;
     Ok(values)
 }
 
-fn word(value: &DeValue<'_>) -> Result<String, String> {
+fn value_to_arg(value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) if text.contains('\0') => Err("remove the zero byte".into()),
         DeValue::String(text) => Ok(text.to_string()),
@@ -195,7 +196,7 @@ fn word(value: &DeValue<'_>) -> Result<String, String> {
 }
 
 /// Runs only this flag's parser, so that an error can include the line number.
-fn try_value(flag: &Arg, value: &str) -> Result<(), String> {
+fn validate_value(flag: &Arg, value: &str) -> Result<(), String> {
     let alone = Arg::new("value").value_parser(flag.get_value_parser().clone());
     let parsed = Command::new("raftq").arg(alone).try_get_matches_from(["raftq", "--", value]);
     parsed.map(drop).map_err(|error| match error.source() {

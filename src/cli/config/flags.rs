@@ -22,7 +22,7 @@ pub(in crate::cli) fn expand(
     // The `--config` argument may belong to a job's command rather than to raftq.
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(args) };
     let file = hung_paths::required("--config", path, || ConfigFile::read(path))?;
-    let settings = in_force(&file, &verb, &given)?;
+    let settings = effective_settings(&file, &verb, &given)?;
     Ok(insert(args, at, &settings))
 }
 
@@ -31,13 +31,13 @@ pub(super) fn parse_leniently(
     args: &[OsString],
     grammar: Command,
 ) -> Option<(Command, ArgMatches)> {
-    let mut grammar = with_tickets(grammar).ignore_errors(true);
+    let mut grammar = allow_tickets(grammar).ignore_errors(true);
     let (name, given) = grammar.try_get_matches_from_mut(args).ok()?.remove_subcommand()?;
     Some((grammar.find_subcommand(name)?.clone(), given))
 }
 
 /// Lets `--join` accept any text, because a ticket is expanded only after the file is read.
-pub(super) fn with_tickets(grammar: Command) -> Command {
+pub(super) fn allow_tickets(grammar: Command) -> Command {
     let admit = |flag: Arg| match key_of(&flag) {
         "join" => flag.value_parser(clap::value_parser!(String)),
         _ => flag,
@@ -47,7 +47,7 @@ pub(super) fn with_tickets(grammar: Command) -> Command {
 
 /// Returns the settings that still apply. A given flag overrides its own setting and any
 /// conflicting setting.
-pub(super) fn in_force<'a>(
+pub(super) fn effective_settings<'a>(
     file: &ConfigFile,
     verb: &'a Command,
     given: &ArgMatches,
@@ -73,7 +73,7 @@ pub(in crate::cli) fn insert(
 ) -> Vec<OsString> {
     let words = |is_last| {
         let some = settings.iter().filter(move |it| consumes_remaining_args(it.flag) == is_last);
-        some.flat_map(Setting::words).map(OsString::from)
+        some.flat_map(Setting::to_args).map(OsString::from)
     };
     args.splice(at..at, words(false));
     args.extend(words(true));

@@ -11,8 +11,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
-use crate::cli::config::file::{ConfigFile, Setting, flags_of, key_of};
-use crate::cli::config::flags::{in_force, insert, parse_leniently, with_tickets};
+use crate::cli::config::file::{ConfigFile, Setting, configurable_flags, key_of};
+use crate::cli::config::flags::{allow_tickets, effective_settings, insert, parse_leniently};
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Column, Out, Table};
@@ -86,7 +86,7 @@ pub struct FileArgs {
 
 /// One row of `config show`.
 #[derive(Debug, Serialize)]
-struct Shown<'a> {
+struct SettingRow<'a> {
     key: &'a str,
     values: Vec<String>,
     /// `flag`, `environment`, `file` or `default`.
@@ -105,18 +105,18 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
     let line = [vec!["raftq".into(), name.into()], named.flags.clone()].concat();
     let (verb, given) = parse_leniently(&line, grammar.clone())
         .ok_or_else(|| Failure::usage(format!("for the flags, see raftq {name} --help")))?;
-    let settings = in_force(&file, &verb, &given)?;
+    let settings = effective_settings(&file, &verb, &given)?;
     let line = insert(line, 2, &settings);
     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let found = parse(&line, with_tickets(grammar.clone()), name, |_| true).map_err(wrong)?;
+    let found = parse(&line, allow_tickets(grammar.clone()), name, |_| true).map_err(wrong)?;
     match args.verb {
         ConfigVerb::Show(_) => {
-            show(flags_of(&verb).map(|flag| row(flag, &found, &settings)), json, out)?;
+            show(configurable_flags(&verb).map(|flag| row(flag, &found, &settings)), json, out)?;
         }
         ConfigVerb::Check(_) => {
             let has_ticket = values(&found, "join").iter().any(|value| is_ticket(value));
             let is_filled_in = |flag: &Arg| has_ticket && TICKET_FLAGS.contains(&key_of(flag));
-            let grammar = if has_ticket { with_tickets(grammar) } else { grammar };
+            let grammar = if has_ticket { allow_tickets(grammar) } else { grammar };
             let whole = parse(&line, grammar, name, is_filled_in).map_err(wrong)?;
             if has_ticket {
                 check_fetched_certificates(&whole).map_err(wrong)?;
@@ -164,7 +164,7 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     }
     let args = NodeArgs::from_arg_matches(found).map_err(without_usage)?;
     node::check_access(&args)?;
-    args.equipment.fault(args.slots).map_or(Ok(()), Err)?;
+    args.equipment.validation_error(args.slots).map_or(Ok(()), Err)?;
     let config = node::config(args);
     config.check()?;
     let id = found.contains_id("id").then_some(config.id);
@@ -193,7 +193,7 @@ fn check_fetched_certificates(found: &ArgMatches) -> Result<(), String> {
 
 #[cfg(feature = "tls")]
 fn is_ticket(value: &str) -> bool {
-    value.split(',').any(|item| node::join::read(item).is_ok())
+    value.split(',').any(|item| node::join::read_ticket(item).is_ok())
 }
 
 #[cfg(not(feature = "tls"))]
@@ -206,7 +206,7 @@ fn values(found: &ArgMatches, id: &str) -> Vec<String> {
     raw.map(|value| value.to_string_lossy().into_owned()).collect()
 }
 
-fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> Shown<'a> {
+fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> SettingRow<'a> {
     let (key, id) = (key_of(flag), flag.get_id().as_str());
     let line = settings.iter().find(|it| it.flag == flag).map(|it| it.line);
     let (source, variable) = match (line, found.value_source(id)) {
@@ -217,12 +217,12 @@ fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> Shown
         }
         (None, _) => ("default", None),
     };
-    let values = values(found, id).into_iter().map(|value| without_secret(key, value)).collect();
-    Shown { key, values, source, line, variable }
+    let values = values(found, id).into_iter().map(|value| redact_secret(key, value)).collect();
+    SettingRow { key, values, source, line, variable }
 }
 
 /// Hides secrets, because the output of `show` ends up in bug reports.
-fn without_secret(key: &str, value: String) -> String {
+fn redact_secret(key: &str, value: String) -> String {
     match (key, value.split_once('=')) {
         ("command-env", Some((name, _))) => format!("{name}={HIDDEN}"),
         ("backup-then", _) => HIDDEN.into(),
@@ -232,7 +232,7 @@ fn without_secret(key: &str, value: String) -> String {
 }
 
 fn show<'a>(
-    mut rows: impl Iterator<Item = Shown<'a>>,
+    mut rows: impl Iterator<Item = SettingRow<'a>>,
     json: bool,
     out: &mut Out,
 ) -> Result<(), Failure> {
@@ -240,7 +240,7 @@ fn show<'a>(
         return rows.try_for_each(|row| out.json(&row));
     }
     let mut table = Table::new(&["KEY", "FROM", "VALUE"].map(Column::Left));
-    for Shown { key, values, source, line, variable } in rows {
+    for SettingRow { key, values, source, line, variable } in rows {
         let from = match (line, variable) {
             (Some(line), _) => format!("{source}, line {line}"),
             (None, Some(variable)) => format!("{source}, {variable}"),

@@ -15,7 +15,7 @@ use crate::cli::cron::matching;
 use crate::cli::cron::matching::{CronLine, Similarity};
 use crate::cli::cron::options_comment;
 use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
-use crate::cli::cron::shell_command::name_from;
+use crate::cli::cron::shell_command::sanitize_name;
 use crate::cli::support::added_args::Added;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -32,7 +32,7 @@ use crate::format::{new_job, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::{Tags, on_failure_fault};
+use crate::jobs::options::{Tags, on_failure_error};
 use crate::phrases::NO_MAIL;
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::{CronName, JobId, Millis, QueueName, Tag};
@@ -122,7 +122,7 @@ pub struct FileArgs {
 }
 
 fn failure_command(text: &str) -> Result<String, String> {
-    on_failure_fault(text).map_or_else(|| Ok(text.into()), Err)
+    on_failure_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
 /// Options of `cron apply`.
@@ -145,20 +145,20 @@ pub(crate) struct ApplyOptions {
 pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, on_failure) = (&options.args, options.added.on_failure.as_deref());
     let plan = Plan::new(&read(&args.file)?, args, on_failure, Scope::Nothing, session)?;
-    plan.carry_out(session, out)?;
+    plan.execute(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
         narrate("raftq: nothing to import: the file has no schedules");
     }
-    let gone = plan.without_line(true);
+    let gone = plan.unmatched_crons(true);
     if !gone.is_empty() {
         let source = &plan.source;
         narrate(&format!(
             "raftq: kept these crons, which are no longer in {source} (use cron apply to remove \
              them): {}",
-            listed(&gone)
+            format_names(&gone)
         ));
     }
-    match plan.refused().count() {
+    match plan.rejected_steps().count() {
         0 => Ok(Exit::Ok),
         count => {
             Err(Failure::usage(format!("{count} of {} lines were rejected", plan.steps.len()))
@@ -172,8 +172,8 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
     let text = read(&file.file)?;
     let scope = if args.all { Scope::All } else { Scope::Own };
     let mut plan = Plan::new(&text, file, on_failure, scope, session)?;
-    stop_at_refusals(plan.refused(), session, out)?;
-    let (gone, others) = (plan.without_line(true), plan.without_line(false));
+    fail_on_rejections(plan.rejected_steps(), session, out)?;
+    let (gone, others) = (plan.unmatched_crons(true), plan.unmatched_crons(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
     let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
         Some("contains none of its existing crons")
@@ -184,14 +184,14 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
         let message = format!(
             "nothing was changed: {} {doubt}, and would remove or overwrite {}",
             plan.source,
-            listed(&lost)
+            format_names(&lost)
         );
         return Err(Failure::usage(message).hint(
             "If that is intended, add --force. For a different file with the same name, add \
                 --source NAME.",
         ));
     }
-    stop_at_refusals(plan.guesses.iter(), session, out)?;
+    fail_on_rejections(plan.ambiguous_matches.iter(), session, out)?;
     // Do the removals last, so that a run that fails halfway has removed nothing.
     let removals = gone.into_iter().map(|name| Step {
         line: None,
@@ -199,19 +199,19 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
         action: Action::Remove(name),
     });
     plan.steps.extend(removals);
-    plan.carry_out(session, out)?;
+    plan.execute(session, out)?;
     if !others.is_empty() {
         narrate(&format!(
             "raftq: kept these crons that did not come from {} (--all removes them): {}",
             plan.source,
-            listed(&others)
+            format_names(&others)
         ));
     }
     Ok(Exit::Ok)
 }
 
 /// Reports rejected lines, and fails if there are any.
-fn stop_at_refusals<'a>(
+fn fail_on_rejections<'a>(
     refused: impl Iterator<Item = &'a Step>,
     session: &Session,
     out: &mut Out,
@@ -236,23 +236,23 @@ enum Scope {
 /// All planned changes. The plan is complete before the first change is made.
 struct Plan<'a> {
     args: &'a FileArgs,
-    reach: Scope,
+    scope: Scope,
     source: CronName,
-    zone_here: Option<String>,
+    local_zone: Option<String>,
     /// All crons of the cluster. Job bodies are fetched only for crons that may match a line.
     crons: BTreeMap<CronName, CronView>,
     /// The crons that match a line of the file.
-    named: BTreeSet<CronName>,
+    matched: BTreeSet<CronName>,
     /// Crons that were matched to a line only by their program.
     rewritten: Vec<CronName>,
     steps: Vec<Step>,
     /// Errors for uncertain matches. A match is listed only if a mistake would affect a cron's
     /// pause state or settings.
-    guesses: Vec<Step>,
+    ambiguous_matches: Vec<Step>,
 }
 
 /// A valid line that is not a comment.
-enum Parsed {
+enum ParsedLine {
     Variable(String),
     Cron(Box<CronLine>),
 }
@@ -262,7 +262,7 @@ fn parse(
     text: &str,
     args: &FileArgs,
     on_failure: Option<&str>,
-) -> Vec<(usize, Result<Parsed, String>, Vec<String>)> {
+) -> Vec<(usize, Result<ParsedLine, String>, Vec<String>)> {
     // Check both paths, because either the argument or /etc/crontab itself may be a symbolic link.
     let paths =
         [std::path::absolute(&args.file), args.file.canonicalize()].map(Result::unwrap_or_default);
@@ -287,11 +287,15 @@ fn parse(
             notes.retain(|note| !NO_MAIL.is_in(note));
         }
         let parsed = read.and_then(|item| match item {
-            Item::Variable(name) => Ok(Parsed::Variable(name)),
+            Item::Variable(name) => Ok(ParsedLine::Variable(name)),
             Item::Entry(entry) => {
-                let stated = comment.as_deref().map(SpecifiedSettings::parse).transpose()?;
-                let stated = stated.unwrap_or_default().or(&flags);
-                Ok(Parsed::Cron(Box::new(CronLine { entry: *entry, stated, doubt: None })))
+                let specified = comment.as_deref().map(SpecifiedSettings::parse).transpose()?;
+                let specified = specified.unwrap_or_default().with_defaults(&flags);
+                Ok(ParsedLine::Cron(Box::new(CronLine {
+                    entry: *entry,
+                    specified,
+                    possible_match: None,
+                })))
             }
         });
         (number, parsed, notes)
@@ -311,7 +315,7 @@ enum Action {
     Replace(NewCron),
     Keep(NewCron),
     Remove(CronName),
-    Refuse(String),
+    Reject(String),
 }
 
 impl<'a> Plan<'a> {
@@ -319,26 +323,26 @@ impl<'a> Plan<'a> {
         text: &str,
         args: &'a FileArgs,
         on_failure: Option<&str>,
-        reach: Scope,
+        scope: Scope,
         session: &Session,
     ) -> Result<Self, Failure> {
         let mut lines = parse(text, args, on_failure);
         let file = args.file.file_name().filter(|name| *name != "-");
-        let file = name_from(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
+        let file = sanitize_name(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
         let mut plan = Self {
             args,
-            reach,
+            scope,
             source: args.source.clone().unwrap_or(file),
-            zone_here: schedule::zone_here(),
+            local_zone: schedule::zone_here(),
             crons: BTreeMap::new(),
-            named: BTreeSet::new(),
+            matched: BTreeSet::new(),
             rewritten: Vec::new(),
             steps: Vec::new(),
-            guesses: Vec::new(),
+            ambiguous_matches: Vec::new(),
         };
         let entries = lines.iter_mut().filter_map(|(_, parsed, _)| match parsed {
-            Ok(Parsed::Cron(line)) => Some(&mut **line),
-            Ok(Parsed::Variable(_)) | Err(_) => None,
+            Ok(ParsedLine::Cron(line)) => Some(&mut **line),
+            Ok(ParsedLine::Variable(_)) | Err(_) => None,
         });
         let mut entries: Vec<&mut CronLine> = entries.collect();
         let specs = entries.iter().map(|line| line.entry.spec.clone()).collect_set();
@@ -347,18 +351,18 @@ impl<'a> Plan<'a> {
             let cron = if is_needed { session.cron(&cron.name)? } else { cron };
             plan.crons.insert(cron.name.clone(), cron);
         }
-        plan.name(&mut entries);
+        plan.assign_names(&mut entries);
         for (number, parsed, mut notes) in lines {
             let action = parsed.and_then(|parsed| match parsed {
-                Parsed::Variable(name) => Ok(Action::Set(name)),
-                Parsed::Cron(line) => {
-                    plan.guesses.extend(plan.guess_rejection(number, &line));
-                    plan.decide(&line, &mut notes)
+                ParsedLine::Variable(name) => Ok(Action::Set(name)),
+                ParsedLine::Cron(line) => {
+                    plan.ambiguous_matches.extend(plan.ambiguous_match_error(number, &line));
+                    plan.choose_action(&line, &mut notes)
                 }
             });
             plan.steps.push(Step {
                 line: Some(number),
-                action: action.unwrap_or_else(Action::Refuse),
+                action: action.unwrap_or_else(Action::Reject),
                 notes,
             });
         }
@@ -366,14 +370,14 @@ impl<'a> Plan<'a> {
     }
 
     fn owns(&self, cron: &CronView) -> bool {
-        self.reach == Scope::All || cron.source.as_ref() == Some(&self.source)
+        self.scope == Scope::All || cron.source.as_ref() == Some(&self.source)
     }
 
     /// Assigns each line its cron's name, closest matches first.
-    fn name(&mut self, lines: &mut [&mut CronLine]) {
+    fn assign_names(&mut self, lines: &mut [&mut CronLine]) {
         let (own, mut others): (Vec<_>, Vec<_>) =
             self.crons.values().partition(|cron| self.owns(cron));
-        matching::pair(lines, &own, Similarity::CommandAndSchedule);
+        matching::match_lines(lines, &own, Similarity::CommandAndSchedule);
         // The file may have been renamed. Match its lines to their old crons, so that no command
         // runs twice.
         others.retain(|cron| lines.iter().all(|line| line.entry.name.as_ref() != Some(&cron.name)));
@@ -382,24 +386,24 @@ impl<'a> Plan<'a> {
             let is_twin = |known: &&CronView| {
                 known.body == body
                     && self
-                        .cron(line, &known.name)
+                        .build_cron(line, &known.name)
                         .is_ok_and(|cron| differences(&cron, known).is_empty())
             };
             line.entry.name =
                 others.iter().position(is_twin).map(|place| others.remove(place).name.clone());
         }
-        let rescheduled = matching::pair(lines, &own, Similarity::Command);
-        if self.reach != Scope::Nothing {
+        let rescheduled = matching::match_lines(lines, &own, Similarity::Command);
+        if self.scope != Scope::Nothing {
             matching::flag_ambiguous_matches(lines, &own, &rescheduled);
-            matching::pair(lines, &own, Similarity::Edit);
-            self.rewritten = matching::pair(lines, &own, Similarity::Program);
+            matching::match_lines(lines, &own, Similarity::Edit);
+            self.rewritten = matching::match_lines(lines, &own, Similarity::Program);
             matching::flag_ambiguous_new_lines(lines, &own);
         }
         matching::assign_default_names(lines, self.crons.keys());
     }
 
-    fn guess_rejection(&self, number: usize, line: &CronLine) -> Option<Step> {
-        let known = self.crons.get(line.doubt.as_ref()?)?;
+    fn ambiguous_match_error(&self, number: usize, line: &CronLine) -> Option<Step> {
+        let known = self.crons.get(line.possible_match.as_ref()?)?;
         let name = &known.name;
         let why = format!(
             "it is unclear whether this line is cron {name}, which affects a pause, tag, queue or \
@@ -408,19 +412,20 @@ impl<'a> Plan<'a> {
         );
         Some(Step {
             line: Some(number),
-            action: Action::Refuse(why),
+            action: Action::Reject(why),
             notes: vec![describe_previous(known)],
         })
     }
 
     /// Builds the cron for a line, and runs the same validation as the leader.
-    fn cron(&self, line: &CronLine, name: &CronName) -> Result<NewCron, String> {
+    fn build_cron(&self, line: &CronLine, name: &CronName) -> Result<NewCron, String> {
         let entry = &line.entry;
         // Keep an existing cron's time zone, so that applying the same file from another host does
         // not shift its schedule.
         let known = self.crons.get(name);
         let kept = known.map(|known| &known.tz);
-        let tz = entry.zone.as_ref().or(self.args.tz.as_ref()).or(kept).or(self.zone_here.as_ref());
+        let tz =
+            entry.zone.as_ref().or(self.args.tz.as_ref()).or(kept).or(self.local_zone.as_ref());
         let tz = tz.ok_or(
             "cannot determine this host's time zone: set it with --tz, such as Europe/Berlin",
         )?;
@@ -438,19 +443,23 @@ impl<'a> Plan<'a> {
         new_job::fault(&cron.body).or_else(|| cron.fault()).map_or(Ok(cron), Err)
     }
 
-    fn decide(&mut self, line: &CronLine, notes: &mut Vec<String>) -> Result<Action, String> {
+    fn choose_action(
+        &mut self,
+        line: &CronLine,
+        notes: &mut Vec<String>,
+    ) -> Result<Action, String> {
         let rename = "put `# name: NAME` with a new name above this line";
         let name = line.entry.name.as_ref().ok_or(rename)?;
-        if !self.named.insert(name.clone()) {
+        if !self.matched.insert(name.clone()) {
             return Err(format!("an earlier line is also named {name}: {rename}"));
         }
-        let cron = self.cron(line, name)?;
+        let cron = self.build_cron(line, name)?;
         let Some(known) = self.crons.get(name) else { return Ok(Action::Add(cron)) };
         let changes = differences(&cron, known).join(", ");
         let origin = known.source.as_ref().map_or("cron add", CronName::as_str);
         let is_from_here = known.source.as_ref() == Some(&self.source);
         notes.extend(known.paused_ms.map(|_| "it stays paused".into()));
-        match (changes.is_empty(), self.reach == Scope::Nothing) {
+        match (changes.is_empty(), self.scope == Scope::Nothing) {
             (true, only_adds) if only_adds || is_from_here => return Ok(Action::Keep(cron)),
             (true, _) => {}
             (false, _) if !self.owns(known) => {
@@ -476,26 +485,26 @@ impl<'a> Plan<'a> {
         Ok(Action::Replace(cron))
     }
 
-    fn refused(&self) -> impl Iterator<Item = &Step> {
-        self.steps.iter().filter(|step| matches!(step.action, Action::Refuse(_)))
+    fn rejected_steps(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| matches!(step.action, Action::Reject(_)))
     }
 
     /// Returns the crons that match no line. If `own` is true, only this file's crons are
     /// considered. Otherwise, only crons from other sources are considered.
-    fn without_line(&self, own: bool) -> Vec<CronName> {
+    fn unmatched_crons(&self, own: bool) -> Vec<CronName> {
         let crons = self
             .crons
             .values()
-            .filter(|cron| self.owns(cron) == own && !self.named.contains(&cron.name));
+            .filter(|cron| self.owns(cron) == own && !self.matched.contains(&cron.name));
         crons.map(|cron| cron.name.clone()).collect()
     }
 
-    fn carry_out(&self, session: &Session, out: &mut Out) -> Result<(), Failure> {
+    fn execute(&self, session: &Session, out: &mut Out) -> Result<(), Failure> {
         let mut needs = BTreeSet::new();
         // A closed stdout (`| head`) must not leave the file half applied.
         let mut printed = Ok(());
         for step in &self.steps {
-            let next = self.act(&step.action, session).map_err(|failure| {
+            let next = self.apply_action(&step.action, session).map_err(|failure| {
                 let place = step.line.map_or("a removal".into(), |line| format!("line {line}"));
                 failure.hint(format!(
                     "Stopped at {place}. Run the command again to make the remaining changes; no \
@@ -516,7 +525,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Performs one action and returns the cron's next slot.
-    fn act(&self, action: &Action, session: &Session) -> Result<Option<Millis>, Failure> {
+    fn apply_action(&self, action: &Action, session: &Session) -> Result<Option<Millis>, Failure> {
         match action {
             Action::Keep(cron) => Ok(self.crons.get(&cron.name).and_then(|known| known.next_ms)),
             Action::Add(cron) | Action::Replace(cron) if self.args.dry_run => {
@@ -535,7 +544,7 @@ impl<'a> Plan<'a> {
                     Ok(_) | Err(_) => Ok(None),
                 }
             }
-            Action::Remove(_) | Action::Set(_) | Action::Refuse(_) => Ok(None),
+            Action::Remove(_) | Action::Set(_) | Action::Reject(_) => Ok(None),
         }
     }
 }
@@ -568,7 +577,7 @@ impl Step {
             Action::Replace(_) => ("replaced", true),
             Action::Keep(_) => ("unchanged", false),
             Action::Remove(_) => ("removed", true),
-            Action::Refuse(_) => ("refused", false),
+            Action::Reject(_) => ("refused", false),
         };
         let did = if is_dry && is_change { format!("would be {action}") } else { action.into() };
         let next_ms = next.map(|at| Number(at.0));
@@ -586,7 +595,7 @@ impl Step {
             Action::Remove(name) => {
                 (StepShape { cron: Some(name), ..base }, format!("{name}  {did}"))
             }
-            Action::Refuse(why) => {
+            Action::Reject(why) => {
                 (StepShape { error: Some(why), ..base }, format!("{did}: {why}"))
             }
             Action::Add(cron) | Action::Replace(cron) | Action::Keep(cron) => {
@@ -646,7 +655,7 @@ fn describe_previous(cron: &CronView) -> String {
     text
 }
 
-fn listed(names: &[CronName]) -> String {
+fn format_names(names: &[CronName]) -> String {
     const SHOWN_MAX: usize = 10;
     let shown: Vec<_> = names.iter().take(SHOWN_MAX).map(CronName::as_str).collect();
     match names.len() - shown.len() {

@@ -18,15 +18,15 @@ use crate::types::CronName;
 #[derive(Debug)]
 pub(in crate::cli) struct CronLine {
     pub(in crate::cli) entry: Entry,
-    pub(super) stated: SpecifiedSettings,
+    pub(super) specified: SpecifiedSettings,
     /// A cron that may be an earlier version of this line. The field is set only if a wrong match
     /// would affect a pause state or settings.
-    pub(super) doubt: Option<CronName>,
+    pub(super) possible_match: Option<CronName>,
 }
 
 impl CronLine {
     pub(in crate::cli) fn settings(&self, known: Option<&CronView>) -> Settings {
-        self.stated.settings(&self.entry.setup, known)
+        self.specified.settings(&self.entry.setup, known)
     }
 
     fn command(&self) -> ShellCommand<'_> {
@@ -36,7 +36,7 @@ impl CronLine {
 
     /// Returns the line's pause state and settings, assuming that the line matches `known`. If
     /// `known` is `None`, the line is treated as a new cron.
-    fn outcome(&self, known: Option<&CronView>) -> (bool, Settings) {
+    fn merged_settings(&self, known: Option<&CronView>) -> (bool, Settings) {
         (known.is_some_and(|known| known.paused_ms.is_some()), self.settings(known))
     }
 }
@@ -72,20 +72,20 @@ type Distance = [usize; 4];
 type Candidate<'a> = (usize, &'a CronLine, ShellCommand<'a>);
 
 /// A cron whose command is a shell line.
-type Known<'a> = (&'a CronView, ShellCommand<'a>);
+type ShellCron<'a> = (&'a CronView, ShellCommand<'a>);
 
 /// A line's index, the matched cron, and the value for the line's `doubt` field.
 type Pairing<'a> = (usize, &'a CronView, Option<CronName>);
 
 /// Gives each unnamed line the name of the most similar cron that is still unmatched. Returns the
 /// names of the crons whose schedule changes.
-pub(in crate::cli) fn pair(
+pub(in crate::cli) fn match_lines(
     lines: &mut [&mut CronLine],
     crons: &[&CronView],
     likeness: Similarity,
 ) -> Vec<CronName> {
-    let mut groups: BTreeMap<_, (Vec<Candidate<'_>>, Vec<Known<'_>>)> = BTreeMap::new();
-    for (cron, command) in free_crons(lines, crons) {
+    let mut groups: BTreeMap<_, (Vec<Candidate<'_>>, Vec<ShellCron<'_>>)> = BTreeMap::new();
+    for (cron, command) in unmatched_crons(lines, crons) {
         groups.entry(likeness.key(&cron.spec, &command)).or_default().1.push((cron, command));
     }
     for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.entry.name.is_none()) {
@@ -102,13 +102,13 @@ pub(in crate::cli) fn pair(
     for (index, name, spec, doubt) in pairings {
         let Some(line) = lines.get_mut(index) else { continue };
         rescheduled.extend((line.entry.spec != spec).then(|| name.clone()));
-        (line.entry.name, line.doubt) = (Some(name), doubt);
+        (line.entry.name, line.possible_match) = (Some(name), doubt);
     }
     rescheduled
 }
 
 /// Returns the crons with shell commands that no line has claimed.
-fn free_crons<'a>(lines: &[&mut CronLine], crons: &[&'a CronView]) -> Vec<Known<'a>> {
+fn unmatched_crons<'a>(lines: &[&mut CronLine], crons: &[&'a CronView]) -> Vec<ShellCron<'a>> {
     let taken = lines.iter().filter_map(|line| line.entry.name.as_ref()).collect_set();
     let free = crons.iter().filter(|cron| !taken.contains(&cron.name));
     free.filter_map(|&cron| Some((cron, shell_command(cron)?))).collect()
@@ -128,7 +128,7 @@ pub(super) fn flag_ambiguous_matches(
     crons: &[&CronView],
     rescheduled: &[CronName],
 ) {
-    let free = free_crons(lines, crons);
+    let free = unmatched_crons(lines, crons);
     for &cron in crons.iter().filter(|cron| rescheduled.contains(&cron.name)) {
         let Some(command) = shell_command(cron) else { continue };
         let is_edit = |other: &ShellCommand<'_>| {
@@ -140,8 +140,8 @@ pub(super) fn flag_ambiguous_matches(
         let line = lines.iter_mut().find(|line| line.entry.name.as_ref() == Some(&cron.name));
         let Some(line) = line.filter(|_| has_rival) else { continue };
         let former = free.iter().find(|(it, known)| it.spec == line.entry.spec && is_edit(known));
-        if line.outcome(Some(cron)) != line.outcome(former.map(|(it, _)| *it)) {
-            line.doubt = Some(cron.name.clone());
+        if line.merged_settings(Some(cron)) != line.merged_settings(former.map(|(it, _)| *it)) {
+            line.possible_match = Some(cron.name.clone());
         }
     }
 }
@@ -150,23 +150,23 @@ pub(super) fn flag_ambiguous_matches(
 /// added a wrapper or a step to that cron. Only crons that are paused or have settings are
 /// considered.
 pub(super) fn flag_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
-    let free = free_crons(lines, crons);
+    let free = unmatched_crons(lines, crons);
     for line in lines.iter_mut().filter(|line| line.entry.name.is_none()) {
-        let (command, new) = (line.command(), line.outcome(None));
-        let former = free
-            .iter()
-            .find(|(cron, known)| command.shares_program(known) && line.outcome(Some(cron)) != new);
-        line.doubt = former.map(|(cron, _)| cron.name.clone());
+        let (command, new) = (line.command(), line.merged_settings(None));
+        let former = free.iter().find(|(cron, known)| {
+            command.shares_program(known) && line.merged_settings(Some(cron)) != new
+        });
+        line.possible_match = former.map(|(cron, _)| cron.name.clone());
     }
 }
 
 /// Pairs lines with crons that have the same key. The closest matches are paired first.
 fn pair_group<'a>(
     mut lines: Vec<Candidate<'a>>,
-    mut crons: Vec<Known<'a>>,
+    mut crons: Vec<ShellCron<'a>>,
     likeness: Similarity,
 ) -> Vec<Pairing<'a>> {
-    let closest = |line: &Candidate<'_>, crons: &[Known<'_>]| {
+    let closest = |line: &Candidate<'_>, crons: &[ShellCron<'_>]| {
         let crons = crons.iter().enumerate();
         crons.filter_map(|(at, cron)| Some((distance(line, cron, likeness)?, at))).min()
     };
@@ -178,9 +178,9 @@ fn pair_group<'a>(
         let Some((best, at)) = closest(&line, &crons) else { continue };
         let cron = crons.remove(at);
         let doubt = if likeness == Similarity::Program {
-            let new = line.1.outcome(None);
+            let new = line.1.merged_settings(None);
             let mut all = std::iter::once(&cron).chain(&crons).map(|(cron, _)| *cron);
-            all.find(|cron| line.1.outcome(Some(cron)) != new).map(|cron| cron.name.clone())
+            all.find(|cron| line.1.merged_settings(Some(cron)) != new).map(|cron| cron.name.clone())
         } else {
             let is_rival = |other: Option<Distance>| {
                 other.is_some_and(|other| {
@@ -203,7 +203,7 @@ fn pair_group<'a>(
 /// Returns `None` if the line cannot match this cron.
 fn distance(
     (_, line, command): &Candidate<'_>,
-    (cron, known): &Known<'_>,
+    (cron, known): &ShellCron<'_>,
     likeness: Similarity,
 ) -> Option<Distance> {
     if likeness == Similarity::Edit && !command.is_edit_of(known) {
@@ -212,8 +212,8 @@ fn distance(
     let Entry { spec, zone, setup, .. } = &line.entry;
     let options = cron.options.as_deref();
     let known_setup = options.and_then(|options| options.setup.as_deref()).unwrap_or(Setup::NONE);
-    let changes_settings = line.stated.options.is_some() && {
-        let settings = line.stated.settings(known_setup, Some(cron));
+    let changes_settings = line.specified.options.is_some() && {
+        let settings = line.specified.settings(known_setup, Some(cron));
         settings.options != cron.options || settings.queue != cron.queue
     };
     Some([
@@ -232,14 +232,15 @@ fn is_ambiguous(
     rival_lines: &[&CronLine],
     rival_crons: &[&CronView],
 ) -> bool {
-    let is_copy = |other: &&CronLine| other.entry == line.entry && other.stated == line.stated;
+    let is_copy =
+        |other: &&CronLine| other.entry == line.entry && other.specified == line.specified;
     if rival_lines.len() >= rival_crons.len() && rival_lines.iter().all(is_copy) {
         // The lines are identical, so it does not matter which cron each line gets.
         return false;
     }
-    let outcome = line.outcome(Some(cron));
-    rival_crons.iter().any(|other| line.outcome(Some(other)) != outcome)
-        || rival_lines.len() > rival_crons.len() && outcome != line.outcome(None)
+    let outcome = line.merged_settings(Some(cron));
+    rival_crons.iter().any(|other| line.merged_settings(Some(other)) != outcome)
+        || rival_lines.len() > rival_crons.len() && outcome != line.merged_settings(None)
 }
 
 /// Assigns a default name to each line that is still unnamed, such as `backup`, `backup-2`.

@@ -180,7 +180,7 @@ pub struct TriggerArgs {
 
 impl CronCommand {
     /// Returns whether the subcommand is read-only.
-    pub(crate) fn is_shown(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         matches!(self, Self::List | Self::Show(_))
     }
 }
@@ -192,12 +192,12 @@ pub(crate) fn execute(verb: &CronCommand, session: &Session, out: &mut Out) -> O
         CronCommand::Apply(args) => import::apply(args, session, out),
         CronCommand::List => list(session, out),
         CronCommand::Show(args) => show(&args.name, session, out),
-        CronCommand::Pause(args) => change(&args.name, CronChange::Pause, session, out),
-        CronCommand::Resume(args) => change(&args.name, CronChange::Resume, session, out),
-        CronCommand::Remove(args) => change(&args.name, CronChange::Remove, session, out),
+        CronCommand::Pause(args) => run_change(&args.name, CronChange::Pause, session, out),
+        CronCommand::Resume(args) => run_change(&args.name, CronChange::Resume, session, out),
+        CronCommand::Remove(args) => run_change(&args.name, CronChange::Remove, session, out),
         CronCommand::Trigger(args) => {
             let id = args.id.unwrap_or_else(Session::new_id);
-            change(&args.name, CronChange::Trigger(id), session, out)
+            run_change(&args.name, CronChange::Trigger(id), session, out)
         }
     }
 }
@@ -223,9 +223,9 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let (queue, body, options) = (cron.queue.clone(), cron.body.clone(), cron.options.clone());
     let needs = Need::of(&NewJob { id, queue, body, options }).into_iter().collect_set();
     let placing = Placing { replace: args.replace, source: None };
-    let added = session
-        .add_cron(cron, placing)
-        .map_err(|failure| again(failure, "added", "It is safe to repeat the command.", session))?;
+    let added = session.add_cron(cron, placing).map_err(|failure| {
+        with_retry_advice(failure, "added", "It is safe to repeat the command.", session)
+    })?;
     if session.json() {
         out.json(&AddedShape::new(&args.name, added))?;
     } else {
@@ -234,16 +234,16 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
             (false, true) => "replaced",
             (false, false) => "unchanged",
         };
-        out.line(&format!("{}  {did}  next {}", args.name, when(added.next_ms)))?;
+        out.line(&format!("{}  {did}  next {}", args.name, format_optional_time(added.next_ms)))?;
     }
     out.flush()?;
-    explain(args, added.next_ms, session);
+    print_schedule_notes(args, added.next_ms, session);
     workers::warn_unserved(&needs, deadline, session);
     Ok(Exit::Ok)
 }
 
 /// Shows when a cron will fire, and warns about likely mistakes.
-fn explain(args: &AddArgs, next: Option<Millis>, session: &Session) {
+fn print_schedule_notes(args: &AddArgs, next: Option<Millis>, session: &Session) {
     let tz = args.tz.as_deref().unwrap_or(UTC);
     if next.is_none() {
         narrate(&format!(
@@ -295,7 +295,7 @@ fn body(args: &AddArgs) -> Result<Body, Failure> {
 }
 
 /// Adds advice to a failure if the outcome of the change is unknown.
-fn again(failure: Failure, done: &str, hint: &str, session: &Session) -> Failure {
+fn with_retry_advice(failure: Failure, done: &str, hint: &str, session: &Session) -> Failure {
     if failure.exit != Exit::Unknown {
         return failure;
     }
@@ -305,7 +305,7 @@ fn again(failure: Failure, done: &str, hint: &str, session: &Session) -> Failure
         .hint(format!("Or check: {} cron list", session.program()))
 }
 
-fn when(at: Option<Millis>) -> String {
+fn format_optional_time(at: Option<Millis>) -> String {
     at.map_or_else(|| "-".into(), moment)
 }
 
@@ -334,8 +334,8 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
             cron.spec.clone(),
             cron.tz.clone(),
             cron.queue.to_string(),
-            when(cron.next_ms),
-            when(cron.last_slot_ms),
+            format_optional_time(cron.next_ms),
+            format_optional_time(cron.last_slot_ms),
             cron.fired.to_string(),
             cron.note(times::written),
         ]);
@@ -361,7 +361,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         None => String::new(),
     };
     let time = |at: Option<Millis>| at.map(moment).unwrap_or_default();
-    let outcome = |it: CronOutcome| format!("job {} {}", it.job, it.in_words());
+    let outcome = |it: CronOutcome| format!("job {} {}", it.job, it.describe());
     let stall = |at| format!("no job has finished since {}", moment(at));
     let pending = |(at, job)| format!("pending since {}; see: raftq why {job}", moment(at));
     for (key, value) in [
@@ -412,7 +412,7 @@ struct ChangeShape<'a> {
     job: Option<String>,
 }
 
-fn change(name: &CronName, change: CronChange, session: &Session, out: &mut Out) -> Outcome {
+fn run_change(name: &CronName, change: CronChange, session: &Session, out: &mut Out) -> Outcome {
     let (word, done) = match change {
         CronChange::Pause => ("pause", "paused"),
         CronChange::Resume => ("resume", "resumed"),
@@ -431,7 +431,7 @@ fn change(name: &CronName, change: CronChange, session: &Session, out: &mut Out)
     };
     let changed = session
         .change_cron(name, change)
-        .map_err(|failure| again(failure, done, &hint, session))?;
+        .map_err(|failure| with_retry_advice(failure, done, &hint, session))?;
     let printed = if session.json() {
         let (next_ms, job) = (changed.next_ms.map(|at| Number(at.0)), changed.job);
         let job = job.map(|id| id.to_string());
@@ -443,7 +443,7 @@ fn change(name: &CronName, change: CronChange, session: &Session, out: &mut Out)
         out.line(&format!("{name}  {done}{}", next.unwrap_or_default()))
     };
     match changed.job {
-        Some(job) => submit::end_of_print(job, printed, session, out)?,
+        Some(job) => submit::flush_printed_id(job, printed, session, out)?,
         None => printed.and_then(|()| out.flush())?,
     }
     Ok(Exit::Ok)

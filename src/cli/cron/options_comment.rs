@@ -74,7 +74,7 @@ impl SpecifiedSettings {
     }
 
     /// Uses `defaults` for an unspecified queue, tag list, failure command or `missed` setting.
-    pub(in crate::cli) fn or(self, defaults: &Self) -> Self {
+    pub(in crate::cli) fn with_defaults(self, defaults: &Self) -> Self {
         Self {
             queue: self.queue.or_else(|| defaults.queue.clone()),
             missed: self.missed.or(defaults.missed),

@@ -55,7 +55,7 @@ pub(in crate::cli) struct ShellCommand<'a> {
 impl<'a> ShellCommand<'a> {
     pub(in crate::cli) fn new(text: &'a str) -> Self {
         let (path, program) = program(text).unwrap_or(("", "cron"));
-        let has_path = |word: &str| steps(word).any(|part| part == path);
+        let has_path = |word: &str| split_commands(word).any(|part| part == path);
         let mut words = text.split_whitespace();
         let before = words.by_ref().take_while(|word| !has_path(word)).collect();
         let arguments = words.map(|word| word.trim_end_matches(';')).collect();
@@ -82,7 +82,8 @@ impl<'a> ShellCommand<'a> {
     /// Returns whether either command runs the other command's program, possibly through a wrapper.
     pub(super) fn shares_program(&self, other: &Self) -> bool {
         let names = |one: &Self, other: &Self| {
-            !other.path.is_empty() && one.words().flat_map(steps).any(|word| word == other.path)
+            !other.path.is_empty()
+                && one.words().flat_map(split_commands).any(|word| word == other.path)
         };
         names(self, other) || names(other, self)
     }
@@ -110,8 +111,8 @@ impl<'a> ShellCommand<'a> {
         let subcommand =
             self.arguments.iter().take_while(|word| !ends_arguments(word)).find(is_subcommand);
         match subcommand.filter(|_| DISPATCHERS.contains(&self.program)) {
-            Some(word) => name_from(&format!("{}-{}", self.program, word.replace(':', "-"))),
-            None => name_from(self.program),
+            Some(word) => sanitize_name(&format!("{}-{}", self.program, word.replace(':', "-"))),
+            None => sanitize_name(self.program),
         }
     }
 }
@@ -121,14 +122,14 @@ fn ends_arguments(word: &str) -> bool {
 }
 
 /// Converts any text into a valid name.
-pub(in crate::cli) fn name_from(text: &str) -> CronName {
+pub(in crate::cli) fn sanitize_name(text: &str) -> CronName {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     let name: String =
         text.trim_start_matches('-').chars().map(plain).take(DERIVED_NAME_CHARS_MAX).collect();
     CronName::new(if name.is_empty() { "cron" } else { &name }).expect("these letters make a name")
 }
 
-fn steps(command: &str) -> impl Iterator<Item = &str> {
+fn split_commands(command: &str) -> impl Iterator<Item = &str> {
     command.split([';', '&', '|']).map(|step| step.trim_start_matches([' ', '(', '{']))
 }
 
@@ -141,7 +142,9 @@ fn program(command: &str) -> Option<(&str, &str)> {
             Some("cd" | "test" | "[" | "." | "source" | "sleep" | "export" | "command")
         )
     };
-    let words = steps(command).filter(|step| !is_preparation(step)).flat_map(str::split_whitespace);
+    let words = split_commands(command)
+        .filter(|step| !is_preparation(step))
+        .flat_map(str::split_whitespace);
     let mut files =
         words.filter(|word| !word.contains('=') && !word.ends_with(".lock")).filter_map(|word| {
             Some((word, word.trim_matches(['"', '\'']).rsplit('/').next()?.split('.').next()?))

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::arrays::{advice, counts};
+use crate::cli::arrays::{advice, element_counts};
 pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
-use crate::cli::jobs::{ASKED_AT_ONCE_MAX, name_unchanged, show_changed};
+use crate::cli::jobs::{ASKED_AT_ONCE_MAX, report_unchanged, show_changed};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -22,7 +22,7 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::update;
 use crate::client::bulk_changes::{Elements, Outline};
-use crate::format::display::{counted_jobs, quote};
+use crate::format::display::{format_job_count, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
@@ -39,7 +39,7 @@ use crate::wire::message::{Filter, LIST_JOBS_MAX};
 const ERROR_CHARS_MAX: usize = 64;
 
 /// The help that `dead retry` and `dead purge` share.
-const PICK_HELP: &str = "\
+const SELECTION_HELP: &str = "\
 With IDs, prints one line per job, in the order given. If a job is not changed, the reason goes to \
 stderr. Exit codes: 1 if a job had not failed, 3 if a job does not exist, 6 if the outcome is \
 unknown.
@@ -80,7 +80,7 @@ pub enum DeadVerb {
     #[command(
         override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after] [--restart] [NEW OPTIONS]",
         after_help = format!(
-            "{PICK_HELP} A retry skips and reports a job that cannot run and would block an \
+            "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1."
         )
     )]
@@ -95,7 +95,7 @@ pub enum DeadVerb {
         mut_arg("job_timeout", |arg| arg.hide(true)),
         mut_arg("priority", |arg| arg.hide(true)),
         mut_arg("tags", |arg| arg.hide(true)),
-        after_help = PICK_HELP
+        after_help = SELECTION_HELP
     )]
     Purge(PickArgs),
 }
@@ -213,9 +213,9 @@ impl Operation<'_> {
 
     /// Says what the operation on an array has done to its elements and dependents.
     fn report_elements(self, array: &JobView, elements: &Elements, session: &Session) {
-        let Some((members, _)) = counts(array) else { return };
+        let Some((members, _)) = element_counts(array) else { return };
         if self != Self::Purge {
-            let count = counted_jobs(elements.of(array.id).len() as u64);
+            let count = format_job_count(elements.of_array(array.id).len() as u64);
             narrate(&format!("raftq: array {}: retried {count}", array.id));
             advice::report_unretried(array.id, session);
         } else if members.failed > 0 {
@@ -247,26 +247,26 @@ impl Operation<'_> {
 
     /// Returns how many jobs are changed at once. A retry is one operation. A purge starts no job
     /// and cannot be undone, so each small part is checked just before it is purged.
-    fn part_len(self) -> usize {
+    fn chunk_len(self) -> usize {
         if self == Self::Purge { ASKED_AT_ONCE_MAX } else { usize::MAX }
     }
 
     /// The job's status after the operation.
-    fn word(self) -> &'static str {
+    fn resulting_status(self) -> &'static str {
         match self {
             Self::Retry(..) => "pending",
             Self::Purge => "purged",
         }
     }
 
-    fn not_done(self) -> &'static str {
+    fn failure_text(self) -> &'static str {
         match self {
             Self::Retry(..) => "not retried",
             Self::Purge => "not purged",
         }
     }
 
-    fn done(self) -> &'static str {
+    fn success_text(self) -> &'static str {
         match self {
             Self::Retry(..) => "retried",
             Self::Purge => "purged",
@@ -278,11 +278,14 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         DeadVerb::List(args) => list(args, session, out),
         DeadVerb::Show(args) => {
-            let record =
-                ReadArgs::default().record(job_ids::to_see(&args.id, session)?, true, session)?;
+            let record = ReadArgs::default().fetch_record(
+                job_ids::resolve_for_read(&args.id, session)?,
+                true,
+                session,
+            )?;
             let job = &record.job;
             if job.status != Status::Failed {
-                let failure = not_dead(job, session);
+                let failure = not_dead_error(job, session);
                 let message = format!("job {}: {}", job.id, failure.message);
                 return Err(Failure { message, ..failure });
             }
@@ -291,7 +294,7 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
         DeadVerb::Retry(args) => {
             let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
             let correction = args.options.correction().map_err(Failure::usage)?;
-            pick(Operation::Retry(mode, &correction), args, session, out)
+            run_operation(Operation::Retry(mode, &correction), args, session, out)
         }
         DeadVerb::Purge(args) if !args.options.flags().is_empty() => {
             let flags = args.options.flags();
@@ -301,22 +304,27 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             let flag = if args.restart { "--restart" } else { "--ignore-after" };
             Err(Failure::usage(format!("{flag} applies only to `dead retry`")))
         }
-        DeadVerb::Purge(args) => pick(Operation::Purge, args, session, out),
+        DeadVerb::Purge(args) => run_operation(Operation::Purge, args, session, out),
     }
 }
 
-fn pick(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
+fn run_operation(
+    deed: Operation<'_>,
+    args: &PickArgs,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     if args.all {
-        return all(deed, args, session, out);
+        return apply_to_all(deed, args, session, out);
     }
-    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
-    ids.chunks(deed.part_len()).try_fold(Exit::Ok, |exit, part| {
-        Ok(worse(exit, named(deed, part, args.cancelled, session, out)?))
+    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
+    ids.chunks(deed.chunk_len()).try_fold(Exit::Ok, |exit, part| {
+        Ok(worse(exit, apply_to_ids(deed, part, args.cancelled, session, out)?))
     })
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
-    let reader = ListStyle::of_stdout();
+    let reader = ListStyle::for_stdout();
     let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
@@ -335,7 +343,7 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
             newest: args.newest,
             previews: true,
             group: args.group.clone(),
-            ..page(args.queue.as_ref(), after, left)
+            ..page_filter(args.queue.as_ref(), after, left)
         })?;
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
@@ -345,9 +353,9 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
                     job.id.to_string(),
                     job.queue.to_string(),
                     job.attempt.to_string(),
-                    job.finished_ms.map(|at| reader.time(at)).unwrap_or_default(),
-                    cut(job.error.as_deref().unwrap_or_default()),
-                    reader.job(job),
+                    job.finished_ms.map(|at| reader.format_time(at)).unwrap_or_default(),
+                    truncate_error(job.error.as_deref().unwrap_or_default()),
+                    reader.format_job(job),
                 ]);
             }
             table.write(out, is_first)?;
@@ -365,7 +373,7 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn page(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
+fn page_filter(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     Filter {
         status: Some(Status::Failed),
@@ -376,13 +384,13 @@ fn page(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
     }
 }
 
-fn cut(error: &str) -> String {
+fn truncate_error(error: &str) -> String {
     let line = error.lines().next().unwrap_or_default();
     let shown: String = line.chars().take(ERROR_CHARS_MAX).collect();
     if shown.len() < error.trim_end().len() { format!("{shown}~") } else { shown }
 }
 
-fn not_dead(job: &JobView, session: &Session) -> Failure {
+fn not_dead_error(job: &JobView, session: &Session) -> Failure {
     let (id, status) = (job.id, job.status.as_str());
     let failure = Failure::other(format!("it is {status}, not failed"));
     if job.status == Status::Cancelled {
@@ -393,7 +401,7 @@ fn not_dead(job: &JobView, session: &Session) -> Failure {
 
 /// Applies the operation to the given jobs in order, but only to failed jobs. Without this check,
 /// the nodes would also retry cancelled jobs or purge any finished job.
-fn named(
+fn apply_to_ids(
     deed: Operation<'_>,
     ids: &[JobId],
     cancelled_too: bool,
@@ -402,30 +410,30 @@ fn named(
 ) -> Outcome {
     let applies_to =
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
-    let stopped = |failure: &Failure| name_unchanged(ids, deed.done(), failure, session);
+    let stopped = |failure: &Failure| report_unchanged(ids, deed.success_text(), failure, session);
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
     let (mut outlines, mut arrays) = (Vec::new(), Vec::<JobView>::new());
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
         for found in session.get_all(chunk).inspect_err(stopped)? {
             checks.push(found.and_then(|job| {
-                let members = counts(&job).map(|(members, _)| members);
+                let members = element_counts(&job).map(|(members, _)| members);
                 let is_partly_failed =
                     job.status == Status::Pending && members.is_some_and(|it| it.failed > 0);
                 if !(applies_to(job.status) || is_partly_failed && deed != Operation::Purge) {
-                    return Err(not_dead(&job, session));
+                    return Err(not_dead_error(&job, session));
                 }
                 arrays.extend(members.map(|_| job.clone()));
                 picked.push(job.id);
                 if deed.keeps_order() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
                 }
-                outlines.push(Outline::of(job));
+                outlines.push(Outline::from_job(job));
                 Ok(())
             }));
         }
     }
     if deed != Operation::Purge {
-        purged_inputs::warn(outlines.iter(), session);
+        purged_inputs::warn_about_purged_inputs(outlines.iter(), session);
     }
     let retried = arrays.iter().filter(|_| deed != Operation::Purge);
     let retried: Vec<_> = retried.map(|array| (array.id, array.status)).collect();
@@ -438,9 +446,9 @@ fn named(
     let mut sent = sent.into_iter();
     let omitted = || Err(Failure::other("the node's response omits this job"));
     let results = checks.into_iter().map(|check| {
-        check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.word())
+        check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.resulting_status())
     });
-    let exit = show_changed(ids.iter().copied().zip(results), deed.not_done(), session, out)?;
+    let exit = show_changed(ids.iter().copied().zip(results), deed.failure_text(), session, out)?;
     for array in arrays.iter().filter(|array| changed.contains(&array.id)) {
         deed.report_elements(array, &elements, session);
     }
@@ -464,8 +472,8 @@ struct CountShape {
 
 /// Applies the operation once to every failed job. The whole list is fetched first. Otherwise, a
 /// retried job could fail again and reappear forever.
-fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut dead = all_dead(args, session)?;
+fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
+    let mut dead = list_all_dead(args, session)?;
     let is_purge = deed == Operation::Purge;
     let skipped = if is_purge { BTreeMap::new() } else { prepare_retry(deed, &mut dead, session)? };
     // The failed elements of an array are listed too, and their retry extends to the array.
@@ -479,9 +487,9 @@ fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -
     let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
     let mut changed = Vec::new();
     let mut after = args.after;
-    for chunk in dead.chunks(deed.part_len()) {
+    for chunk in dead.chunks(deed.chunk_len()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
-        let ids = if is_purge { still_dead(chunk, session) } else { listed() };
+        let ids = if is_purge { filter_still_dead(chunk, session) } else { listed() };
         let (results, ids) = ids
             .and_then(|ids| Ok((deed.send(&ids, &Elements::default(), session)?, ids)))
             .map_err(|failure| {
@@ -489,12 +497,12 @@ fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -
                     0 => failure.message,
                     _ => format!(
                         "{} {}, and then: {}",
-                        counted_jobs(done),
-                        deed.done(),
+                        format_job_count(done),
+                        deed.success_text(),
                         failure.message
                     ),
                 };
-                let rest = rest(deed, args, after, session);
+                let rest = resume_command(deed, args, after, session);
                 Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
                     .hint(format!("To resume: {rest}"))
             })?;
@@ -507,12 +515,16 @@ fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -
                 Err(failure) => {
                     left += 1;
                     exit = worse(exit, failure.exit);
-                    progress.remark(&format!("job {id}: {}: {}", deed.not_done(), failure.message));
+                    progress.remark(&format!(
+                        "job {id}: {}: {}",
+                        deed.failure_text(),
+                        failure.message
+                    ));
                 }
             }
         }
         after = chunk.last().map(|it| it.job.id);
-        progress.show(&format!("{done} of {} {}", counted_jobs(total), deed.done()));
+        progress.show(&format!("{done} of {} {}", format_job_count(total), deed.success_text()));
     }
     drop(progress);
     let tied =
@@ -549,11 +561,11 @@ fn prepare_retry(
         Ok(blocked)
     };
     let mut blocked = remove_blocked(dead)?;
-    purged_inputs::warn(dead.iter().map(|it| &it.job), session);
+    purged_inputs::warn_about_purged_inputs(dead.iter().map(|it| &it.job), session);
     // This check follows the slow steps, so that little time passes between it and the retry.
     let mut unchanged = BTreeSet::new();
     for part in dead.chunks(ASKED_AT_ONCE_MAX) {
-        unchanged.extend(still_dead(part, session)?);
+        unchanged.extend(filter_still_dead(part, session)?);
     }
     if unchanged.len() < dead.len() {
         dead.retain(|it| unchanged.contains(&it.job.id));
@@ -569,15 +581,17 @@ struct FailedJob {
     finished_ms: Option<Millis>,
 }
 
-fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failure> {
+fn list_all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
-        let filter =
-            Filter { group: args.group.clone(), ..page(args.queue.as_ref(), after, u64::MAX) };
+        let filter = Filter {
+            group: args.group.clone(),
+            ..page_filter(args.queue.as_ref(), after, u64::MAX)
+        };
         let (jobs, more) = session.list(filter)?;
         after = jobs.last().map(|job| job.id).filter(|_| more);
         let failed =
-            |job: JobView| FailedJob { finished_ms: job.finished_ms, job: Outline::of(job) };
+            |job: JobView| FailedJob { finished_ms: job.finished_ms, job: Outline::from_job(job) };
         dead.extend(jobs.into_iter().map(failed));
         if after.is_none() {
             return Ok(dead);
@@ -587,7 +601,7 @@ fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failur
 
 /// Skips jobs that were retried or purged after they were listed. Otherwise the nodes could purge a
 /// job that has since completed, or retry one that has since been cancelled.
-fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failure> {
+fn filter_still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failure> {
     let ids: Vec<JobId> = dead.iter().map(|it| it.job.id).collect();
     let looks = session.get_all(&ids)?;
     let same = dead.iter().zip(looks).filter(|(job, look)| match look {
@@ -599,7 +613,12 @@ fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failu
 }
 
 /// Returns the command that resumes after a job.
-fn rest(deed: Operation<'_>, args: &PickArgs, after: Option<JobId>, session: &Session) -> String {
+fn resume_command(
+    deed: Operation<'_>,
+    args: &PickArgs,
+    after: Option<JobId>,
+    session: &Session,
+) -> String {
     let verb = match deed {
         Operation::Retry(RetryMode { ignores_after, restarts }, _) => {
             let flag = |is_set, flag| if is_set { flag } else { "" };
@@ -621,12 +640,12 @@ mod tests {
 
     #[test]
     fn error_in_a_list_is_one_short_line() {
-        assert_eq!(cut("exit code 3"), "exit code 3");
-        assert_eq!(cut("exit code 3\n"), "exit code 3");
-        assert_eq!(cut("no such file\nsecond line"), "no such file~");
-        assert_eq!(cut(&"x".repeat(65)), format!("{}~", "x".repeat(64)));
-        assert_eq!(cut(&"é".repeat(64)), "é".repeat(64));
-        assert_eq!(cut(""), "");
+        assert_eq!(truncate_error("exit code 3"), "exit code 3");
+        assert_eq!(truncate_error("exit code 3\n"), "exit code 3");
+        assert_eq!(truncate_error("no such file\nsecond line"), "no such file~");
+        assert_eq!(truncate_error(&"x".repeat(65)), format!("{}~", "x".repeat(64)));
+        assert_eq!(truncate_error(&"é".repeat(64)), "é".repeat(64));
+        assert_eq!(truncate_error(""), "");
     }
 
     #[test]
@@ -634,7 +653,7 @@ mod tests {
         let dead = DeadVerb::augment_subcommands(clap::Command::new("dead"));
         for verb in ["retry", "purge"] {
             let help = dead.find_subcommand(verb).unwrap().get_after_help().unwrap().to_string();
-            assert!(help.starts_with(PICK_HELP));
+            assert!(help.starts_with(SELECTION_HELP));
             assert_eq!(help.contains("A retry skips"), verb == "retry");
         }
     }

@@ -8,32 +8,35 @@ use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::client::bulk_changes::Outline;
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::wire::message::{Reply, Request};
 
 /// Each job takes one request, so this bounds the delay of a large retry.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Names the jobs that have lost inputs. Not every job reads its inputs, so this is no error. Call
 /// it before the retry, because a job that completes releases its inputs.
-pub(super) fn warn<'a>(jobs: impl Iterator<Item = &'a Outline> + Clone, session: &Session) {
+pub(super) fn warn_about_purged_inputs<'a>(
+    jobs: impl Iterator<Item = &'a Outline> + Clone,
+    session: &Session,
+) {
     let stored: BTreeSet<_> = jobs.clone().map(|job| job.id).collect();
     let mut doubtful = jobs.filter(|job| {
         // An array reads no inputs.
         let is_callback = job.options().hold && job.options().array_size().is_none();
         is_callback || job.options().after.as_slice().iter().any(|id| !stored.contains(id))
     });
-    let deadline = Deadline::after(Some(CHECK_TIME_MAX));
+    let deadline = Deadline::after(Some(CHECK_TIMEOUT));
     let obstacle = doubtful.find_map(|&Outline { id, .. }| {
         if deadline.has_passed() {
             return Some("that would take too long".into());
         }
-        let read = ReadInputs::counting_purged(id);
+        let read = ReadInputs::for_purged_count(id);
         match session.read_if_supported(Request::ReadInputs(read), None) {
             Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
                 "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \
                  submit its workflow again",
-                count(page.purged, "input", "inputs"),
+                format_count(page.purged, "input", "inputs"),
                 if page.purged == 1 { "was" } else { "were" }
             )),
             Ok(_) => {}
@@ -42,7 +45,7 @@ pub(super) fn warn<'a>(jobs: impl Iterator<Item = &'a Outline> + Clone, session:
         None
     });
     if let Some(why) = obstacle {
-        let jobs = count(doubtful.count() as u64 + 1, "job was", "jobs were");
+        let jobs = format_count(doubtful.count() as u64 + 1, "job was", "jobs were");
         narrate(&format!("raftq: {jobs} not checked for purged inputs: {why}"));
     }
 }

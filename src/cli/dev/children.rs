@@ -15,7 +15,7 @@ use crate::cli::support::exit::narrate;
 use crate::worker::proc;
 
 /// The signals that become events.
-const HANDLED: [Signal; 6] =
+const HANDLED_SIGNALS: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
 /// Time between two checks while a deadline is pending.
@@ -44,7 +44,8 @@ pub(super) struct Children {
 
 impl Children {
     pub(super) fn new() -> io::Result<Self> {
-        let handled = HANDLED.into_iter().filter(|it| *it != Signal::HUP || !ignores_hangups());
+        let handled =
+            HANDLED_SIGNALS.into_iter().filter(|it| *it != Signal::HUP || !ignores_hangups());
         let signals = SignalsInfo::new(handled.chain([Signal::CHILD]).map(Signal::as_raw))?;
         set_child_subreaper(Some(getpid()))?;
         Ok(Self { signals, inherited: proc::children() })
@@ -70,7 +71,7 @@ impl Children {
     }
 
     /// Ends all descendants, except for `spared` and its own. Does not reap `spared`.
-    pub(super) fn end_all_except(&self, spared: Option<Pid>) {
+    pub(super) fn terminate_all_except(&self, spared: Option<Pid>) {
         let mut left = Vec::new();
         for (signal, time) in ESCALATION {
             let deadline = Deadline::after(Some(time));
@@ -83,7 +84,10 @@ impl Children {
                 }
                 // The children of a process that has exited appear in the next round.
                 found.retain(|pid| matches!(waitpid(Some(*pid), WaitOptions::NOHANG), Ok(None)));
-                found.iter().filter(|pid| !left.contains(*pid)).for_each(|pid| send(*pid, signal));
+                found
+                    .iter()
+                    .filter(|pid| !left.contains(*pid))
+                    .for_each(|pid| send_signal(*pid, signal));
                 left = found;
                 thread::sleep(POLL_INTERVAL);
             }
@@ -93,14 +97,14 @@ impl Children {
 }
 
 /// Signals a child that has not been reaped, so that its pid cannot have been reused.
-pub(super) fn send(child: Pid, signal: Signal) {
+pub(super) fn send_signal(child: Pid, signal: Signal) {
     if let Err(error) = kill_process(child, signal) {
         narrate(&format!("raftq: cannot signal process {}: {error}", child.as_raw_pid()));
     }
 }
 
 fn signal_event(info: &siginfo_t) -> Option<Event> {
-    let signal = HANDLED.into_iter().find(|it| it.as_raw() == info.si_signo)?;
+    let signal = HANDLED_SIGNALS.into_iter().find(|it| it.as_raw() == info.si_signo)?;
     // The kernel also sends SIGHUP, but at first only to the session leader.
     let is_from_terminal = info.si_code == SI_KERNEL && signal != Signal::HUP;
     Some(Event::Signalled { signal, is_from_terminal })

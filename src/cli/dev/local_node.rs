@@ -10,7 +10,7 @@ use std::{env, fs, io};
 use rustix::process::{Pid, Signal, WaitStatus};
 use socket2::{Domain, Socket, Type};
 
-use crate::cli::dev::children::{Children, Event, POLL_INTERVAL, send};
+use crate::cli::dev::children::{Children, Event, POLL_INTERVAL, send_signal};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::client::http::one_request;
@@ -37,12 +37,12 @@ pub(super) struct LocalNode {
 
 impl LocalNode {
     pub(super) fn start(raftq: &Path, data: &Path, port: u16) -> Result<Self, Failure> {
-        let (reservation, addr) = reserve(port).map_err(|error| {
+        let (reservation, addr) = reserve_port(port).map_err(|error| {
             Failure::other(format!("cannot listen on 127.0.0.1:{port}: {error}"))
                 .hint("Choose another port with --port N, or a free one with --port 0")
         })?;
         if let Some(parent) = data.parent() {
-            fs::create_dir_all(parent).map_err(|error| Failure::at(parent, error))?;
+            fs::create_dir_all(parent).map_err(|error| Failure::at_path(parent, error))?;
         }
         let process = Command::new(raftq)
             .args(["node", "--listen", &addr, "--peers", &format!("1={addr}")])
@@ -107,22 +107,22 @@ impl LocalNode {
     pub(super) fn stop(self, children: &mut Children) {
         let Some(node) = self.pid() else { return };
         let deadline = Deadline::after(Some(STOP_TIMEOUT));
-        send(node, Signal::TERM);
+        send_signal(node, Signal::TERM);
         while let Some(event) = children.next(deadline) {
             match event {
                 Event::Exited(pid, _) if pid == node => return,
                 Event::Exited(..) => {}
-                Event::Signalled { .. } => send(node, Signal::TERM),
+                Event::Signalled { .. } => send_signal(node, Signal::TERM),
             }
         }
         narrate(&format!("raftq: killing the node, which did not stop within {STOP_TIMEOUT:?}"));
-        send(node, Signal::KILL);
+        send_signal(node, Signal::KILL);
     }
 }
 
 /// Binds a port without listening on it. The node can still bind the port, because both sockets
 /// have `SO_REUSEADDR`, but the kernel does not choose it for any other socket.
-fn reserve(port: u16) -> io::Result<(Socket, String)> {
+fn reserve_port(port: u16) -> io::Result<(Socket, String)> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())?;

@@ -14,7 +14,7 @@ use clap::Args;
 use rustix::process::Pid;
 
 use crate::bench::cleanup::Traces;
-use crate::cli::dev::children::{Children, Event, send};
+use crate::cli::dev::children::{Children, Event, send_signal};
 use crate::cli::dev::local_node::LocalNode;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::container_init::{SHELL_SIGNAL_BASE, exit_code};
@@ -118,30 +118,30 @@ pub(super) fn run(
             Ok(u8::try_from(SHELL_SIGNAL_BASE + signal.as_raw()).unwrap_or(Exit::Failure.code()))
         }
         (None, None) => {
-            announce(node.addr());
-            advise(args, node.addr(), clients);
+            announce_address(node.addr());
+            print_hints(args, node.addr(), clients);
             print_address(node.addr(), dir, json)?;
             supervise(&mut node, None, &mut children)
         }
         (None, Some((program, arguments))) => {
-            announce(node.addr());
+            announce_address(node.addr());
             let mut command = Command::new(program);
-            connect(command.args(arguments), node.addr(), &raftq);
+            set_client_env(command.args(arguments), node.addr(), &raftq);
             run_command(&mut command, &mut node, &mut children)
         }
     });
     // A worker that the command left behind needs the node in order to stop gracefully.
-    children.end_all_except(node.pid());
+    children.terminate_all_except(node.pid());
     node.stop(&mut children);
-    children.end_all_except(None);
+    children.terminate_all_except(None);
     code
 }
 
-fn announce(addr: &str) {
+fn announce_address(addr: &str) {
     narrate(&format!("raftq: node ready at {addr}, web UI at http://{addr}/"));
 }
 
-fn advise(args: &DevArgs, addr: &str, clients: Option<Target>) {
+fn print_hints(args: &DevArgs, addr: &str, clients: Option<Target>) {
     if args.data.is_none() {
         narrate("raftq: jobs are deleted at exit; use --data DIR to keep them");
     }
@@ -162,7 +162,7 @@ fn print_address(addr: &str, dir: &Path, json: bool) -> Result<(), Failure> {
 }
 
 /// Points the command's clients at the node, and lets the command find `raftq`.
-fn connect(command: &mut Command, addr: &str, raftq: &Path) {
+fn set_client_env(command: &mut Command, addr: &str, raftq: &Path) {
     // An empty RAFTQ_CA also overrides a CA in the user's settings directory.
     command.env("RAFTQ_ADDRS", addr).env("RAFTQ_CA", "");
     for name in FOREIGN_VARIABLES {
@@ -204,7 +204,7 @@ fn supervise(
             (Some(Event::Exited(pid, status)), _) => node.check_exit(pid, status)?,
             (Some(Event::Signalled { .. }), None) => return Ok(Exit::Ok.code()),
             (Some(Event::Signalled { signal, is_from_terminal: false }), Some(pid)) => {
-                send(pid, signal);
+                send_signal(pid, signal);
             }
             (Some(Event::Signalled { is_from_terminal: true, .. }), Some(_)) | (None, _) => {}
         }

@@ -15,7 +15,7 @@ use crate::jobs::command_setup::STDIN_BYTES_MAX;
 const NOTICE_AFTER: Duration = Duration::from_secs(5);
 
 /// Reads stdin to its end, unless it is a terminal. Returns `None` if there is no input.
-pub(super) fn piped() -> Result<Option<Bytes>, Failure> {
+pub(super) fn read_piped_stdin() -> Result<Option<Bytes>, Failure> {
     if io::stdin().is_terminal() {
         return Ok(None);
     }

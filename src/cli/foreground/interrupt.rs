@@ -9,7 +9,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::cli::foreground::{cancel, exit_of_signal, warn_not_stopped};
+use crate::cli::foreground::{cancel, signal_exit_code, warn_not_stopped};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::{REQUEST_TIME, Session};
@@ -17,10 +17,10 @@ use crate::types::JobId;
 use crate::worker::proc::ignores_signal;
 
 /// Signals within this time count as one. GNU `timeout` sends two.
-const STEP: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The cancellation gets at least this long, so that a double Ctrl-C leaves no job behind.
-const CANCEL_TIME_MIN: Duration = Duration::from_secs(2);
+const CANCEL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// How far the handling of a signal has come.
 #[derive(Default)]
@@ -59,19 +59,19 @@ impl Interrupt {
             if interrupt.is_stopped.get().is_none() {
                 warn_not_stopped(id, session);
             }
-            exit_by(signal);
+            exit_by_signal(signal);
         })?;
         Ok(interrupt)
     }
 
-    pub(super) fn note_accepted(&self) {
+    pub(super) fn mark_accepted(&self) {
         self.accepted.get_or_init(|| ());
     }
 
     /// Ends the process if a signal has arrived.
     pub(super) fn exit_if_signalled(&self) {
         if let Some(signal) = self.signal.get() {
-            exit_by(*signal);
+            exit_by_signal(*signal);
         }
     }
 
@@ -81,7 +81,7 @@ impl Interrupt {
         session: &Session,
         work: impl FnOnce(&Self, &Session) + Send + 'static,
     ) -> Result<(), Failure> {
-        let (interrupt, session) = (Arc::clone(self), session.share());
+        let (interrupt, session) = (Arc::clone(self), session.clone_for_thread());
         let thread = thread::Builder::new().name(name.into());
         match thread.spawn(move || work(&interrupt, &session)) {
             Ok(_) => Ok(()),
@@ -92,8 +92,8 @@ impl Interrupt {
     /// Waits for the cancellation, and then for the main thread.
     fn await_stop(&self, signals: &mut Signals, patience: Duration) {
         let [last_output, request, hurried_request] =
-            [patience, REQUEST_TIME, CANCEL_TIME_MIN].map(|time| Deadline::after(Some(time)));
-        thread::sleep(STEP);
+            [patience, REQUEST_TIME, CANCEL_TIMEOUT_MIN].map(|time| Deadline::after(Some(time)));
+        thread::sleep(DEBOUNCE);
         signals.pending().for_each(drop);
         let mut is_repeated = false;
         loop {
@@ -105,15 +105,15 @@ impl Interrupt {
             if is_over {
                 return;
             }
-            thread::sleep(STEP);
+            thread::sleep(DEBOUNCE);
         }
     }
 }
 
-fn exit_by(signal: i32) -> ! {
+fn exit_by_signal(signal: i32) -> ! {
     // A shell ends its loop or script only if its child has died of `SIGINT`.
     if signal == SIGINT {
         let _is_ignored = emulate_default_handler(signal);
     }
-    process::exit(exit_of_signal(signal).into())
+    process::exit(signal_exit_code(signal).into())
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use signal_hook::consts::{SIGKILL, SIGPIPE};
 
 use crate::cli::foreground::interrupt::Interrupt;
-use crate::cli::foreground::stream::{Streamed, Streaming};
+use crate::cli::foreground::stream::{OutputStreamer, Streamed};
 use crate::cli::submit::local_options::resolve;
 use crate::cli::submit::{self, here};
 use crate::cli::support::deadline::Deadline;
@@ -40,7 +40,7 @@ const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_SIGNAL_BASE: u8 = 128;
 
 /// How long a cancelled command's last output may take, in addition to its `kill_after`.
-const LAST_OUTPUT_TIME: Duration = Duration::from_secs(5);
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lease that outlasts an outage of 20 s, an election and the worker's return. A worker asks a
 /// command to stop up to half a lease early, so `kill_after` is added, up to the same amount.
@@ -94,7 +94,7 @@ struct Stop {
 
 impl From<Failure> for Stop {
     fn from(failure: Failure) -> Self {
-        let code = if failure.is_unread { exit_of_signal(SIGPIPE) } else { EXIT_OWN_FAILURE };
+        let code = if failure.is_unread { signal_exit_code(SIGPIPE) } else { EXIT_OWN_FAILURE };
         Self { failure, code }
     }
 }
@@ -104,11 +104,11 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     if session.json() {
         return Err(Failure::usage("run prints no JSON: use submit --here --wait --json"));
     }
-    let job = job_of(args, session)?;
+    let job = build_job(args, session)?;
     let (id, needs) = (job.id, Need::of(&job).into_iter().collect_set());
     let deadline = Deadline::after(session.limit());
     let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
-    let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIME);
+    let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIMEOUT);
     let interrupt = Interrupt::watch(id, patience, session)?;
     let submitted = submit_leased(job, kill_after_ms, session).map_err(|failure| {
         let hint = format!("The job may run. To stop it: {} cancel {id}", session.program());
@@ -118,15 +118,16 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
         narrate(&format!("raftq: nothing was run: job {} has this unique key", submitted.id));
         return Ok(EXIT_OWN_FAILURE);
     }
-    interrupt.note_accepted();
+    interrupt.mark_accepted();
     workers::warn_unserved(&needs, deadline, session);
     let is_new = submitted.created || args.id.is_none();
-    let streamed = Streaming::new(id, is_new, session, deadline, out).run().inspect_err(|_| {
-        cancel(id, session);
-    });
+    let streamed =
+        OutputStreamer::new(id, is_new, session, deadline, out).run().inspect_err(|_| {
+            cancel(id, session);
+        });
     interrupt.exit_if_signalled();
     Ok(match streamed {
-        Ok(streamed) => conclude(&streamed, session),
+        Ok(streamed) => report_result(&streamed, session),
         Err(Stop { failure, code }) => {
             if !failure.is_unread {
                 failure.report();
@@ -136,14 +137,14 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     })
 }
 
-fn job_of(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
+fn build_job(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
     let body = Body::Command(args.command.clone());
     if let Some(fault) = new_job::fault(&body) {
         return Err(Failure::usage(fault));
     }
     let mut options = submit::with_full_ids(&args.options, [None; 2], session)?;
     if options.stdin_file.is_none() {
-        options.stdin = input::piped()?;
+        options.stdin = input::read_piped_stdin()?;
     }
     here::apply(&mut options)?;
     // Without retries, the code that asks for one is an exit code like any other.
@@ -198,18 +199,18 @@ fn is_finished(id: JobId, session: &Session) -> bool {
 }
 
 /// Says what the exit code and the output cannot, and returns the exit code.
-fn conclude(Streamed { job, stdout_fault, gap }: &Streamed, session: &Session) -> u8 {
-    let (code, is_explained) = exit_of(job);
+fn report_result(Streamed { job, stdout_problem, gap }: &Streamed, session: &Session) -> u8 {
+    let (code, is_explained) = job_exit_code(job);
     if !is_explained {
         let why = job.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
         let end = if job.status == Status::Cancelled { "was cancelled" } else { "has failed" };
         narrate(&format!("raftq: job {} {end}{why}", job.id));
     }
     if let Some(why) = gap {
-        whole_output::incomplete(job, why, session).report();
+        whole_output::incomplete_error(job, why, session).report();
         return EXIT_OWN_FAILURE;
     }
-    if let Some(fault) = stdout_fault.filter(|_| code == 0) {
+    if let Some(fault) = stdout_problem.filter(|_| code == 0) {
         narrate(&format!("raftq: job {} has completed, but {fault}", job.id));
         return EXIT_OWN_FAILURE;
     }
@@ -217,7 +218,7 @@ fn conclude(Streamed { job, stdout_fault, gap }: &Streamed, session: &Session) -
 }
 
 /// Returns the exit code for a finished job, and whether a shell would say no more than that code.
-fn exit_of(job: &JobView) -> (u8, bool) {
+fn job_exit_code(job: &JobView) -> (u8, bool) {
     let error = job.error.as_deref().unwrap_or_default();
     let signal = KILLED_BY
         .after(error)
@@ -229,8 +230,8 @@ fn exit_of(job: &JobView) -> (u8, bool) {
         (Status::Cancelled, ..) => (EXIT_OWN_FAILURE, false),
         _ if TIMED_OUT.is_in(error) => (EXIT_TIMED_OUT, false),
         (_, Some(code @ 1..), _) => (code, !lacks_memory),
-        (_, _, Some(signal)) => (exit_of_signal(signal), !lacks_memory),
-        _ if MEMORY_KILL.is_in(error) => (exit_of_signal(SIGKILL), false),
+        (_, _, Some(signal)) => (signal_exit_code(signal), !lacks_memory),
+        _ if MEMORY_KILL.is_in(error) => (signal_exit_code(SIGKILL), false),
         _ if CANNOT_START.trimmed().is_in(error) && !is_about_path => {
             let is_missing = NO_SUCH_FILE.is_in(error);
             (if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE }, false)
@@ -239,6 +240,6 @@ fn exit_of(job: &JobView) -> (u8, bool) {
     }
 }
 
-fn exit_of_signal(signal: i32) -> u8 {
+fn signal_exit_code(signal: i32) -> u8 {
     u8::try_from(signal).map_or(EXIT_OWN_FAILURE, |signal| EXIT_SIGNAL_BASE.saturating_add(signal))
 }

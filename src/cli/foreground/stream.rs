@@ -9,7 +9,7 @@ use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{REQUEST_TIME, Session};
-use crate::cli::whole_output::{self, CopyError, Next, Piece, Position};
+use crate::cli::whole_output::{self, Chunk, CopyError, Next, Position};
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const PENDING_NOTICE_AFTER: Duration = Duration::from_secs(2);
 
 /// The output of one job, across its attempts.
-pub(super) struct Streaming<'a> {
+pub(super) struct OutputStreamer<'a> {
     id: JobId,
     session: &'a Session,
     deadline: Deadline,
@@ -68,11 +68,11 @@ impl Printed {
 pub(super) struct Streamed {
     pub(super) job: JobView,
     /// How a restart has damaged stdout.
-    pub(super) stdout_fault: Option<&'static str>,
+    pub(super) stdout_problem: Option<&'static str>,
     pub(super) gap: Option<String>,
 }
 
-impl<'a> Streaming<'a> {
+impl<'a> OutputStreamer<'a> {
     pub(super) fn new(
         id: JobId,
         is_new: bool,
@@ -110,8 +110,8 @@ impl<'a> Streaming<'a> {
             }
             if job.status.is_final() {
                 self.print_rest(&job)?;
-                let stdout_fault = self.stdout_fault(&job);
-                return Ok(Streamed { job, stdout_fault, gap: self.gap });
+                let stdout_problem = self.stdout_problem(&job);
+                return Ok(Streamed { job, stdout_problem, gap: self.gap });
             }
             if job.fence.is_none() && notice.has_passed() {
                 notice = Deadline::after(None);
@@ -194,7 +194,7 @@ impl<'a> Streaming<'a> {
 
     /// Returns how a restart has damaged stdout. Output that is gone matters only with a cursor or
     /// a step, because any other attempt prints it again.
-    fn stdout_fault(&self, job: &JobView) -> Option<&'static str> {
+    fn stdout_problem(&self, job: &JobView) -> Option<&'static str> {
         if self.is_repeated {
             return Some("the stdout of more than one attempt was printed");
         }
@@ -204,7 +204,7 @@ impl<'a> Streaming<'a> {
             true => self.printed.has_emptied_notice.then_some("its --stdout file was emptied"),
             false => self.has_missed_output.then_some("an earlier attempt's output may be missing"),
         }?;
-        let Ok(record) = ReadArgs::default().record(self.id, true, self.session) else {
+        let Ok(record) = ReadArgs::default().fetch_record(self.id, true, self.session) else {
             return Some(fault);
         };
         // A step prints its saved output again. With `--stream`, it has saved none.
@@ -232,13 +232,13 @@ impl<'a> Streaming<'a> {
             self.has_caught_up |= piece.dropped == 0
                 && matches!(piece.next, Next::Later | Next::End)
                 && (piece.bytes.is_empty() || piece.layout.is_some());
-            let Piece { dropped, bytes, layout: Some(layout), next } = &piece else { break };
+            let Chunk { dropped, bytes, layout: Some(layout), next } = &piece else { break };
             if bytes.is_empty() {
                 break;
             }
             position.advance(&piece);
             if *dropped > 0 {
-                self.gap.get_or_insert_with(|| whole_output::dropped_in_words(*dropped));
+                self.gap.get_or_insert_with(|| whole_output::describe_dropped(*dropped));
             }
             self.print(layout, bytes)?;
             has_printed = true;

@@ -12,7 +12,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::Out;
 
 /// Writes `raftq.1` and a page for each subcommand into a directory.
-pub(in crate::cli) fn pages(grammar: Command, dir: &Path) -> Outcome {
+pub(in crate::cli) fn write_man_pages(grammar: Command, dir: &Path) -> Outcome {
     let mut grammar = grammar.disable_help_subcommand(true);
     grammar.build();
     fs::create_dir_all(dir).and_then(|()| write_pages(&grammar, dir)).map_err(|error| {
@@ -22,7 +22,7 @@ pub(in crate::cli) fn pages(grammar: Command, dir: &Path) -> Outcome {
 }
 
 /// Prints a shell's completion script.
-pub(in crate::cli) fn completions(grammar: &Command, shell: Shell, out: &mut Out) -> Outcome {
+pub(in crate::cli) fn print_completions(grammar: &Command, shell: Shell, out: &mut Out) -> Outcome {
     // The generators would include hidden subcommands, and panic on write errors.
     let mut public = Command::new("raftq")
         .version(env!("CARGO_PKG_VERSION"))

@@ -78,16 +78,21 @@ const COMMON_GROUPS: [(&str, &[&str]); 3] = [
 
 /// Improves the error with which `grammar` rejected `args`. Clap also returns the help as an error.
 /// The line is parsed again, so that a valid command does not pay for the layout of the help.
-pub(super) fn improve(error: clap::Error, args: &[OsString], grammar: Command) -> clap::Error {
-    let mut grammar = short::shorten(grouped(grammar), "raftq");
+pub(super) fn improve_error(
+    error: clap::Error,
+    args: &[OsString],
+    grammar: Command,
+) -> clap::Error {
+    let mut grammar = short::shorten(group_subcommands(grammar), "raftq");
     let mut error = grammar.try_get_matches_from_mut(args).err().unwrap_or(error);
     hints::add_tip(&mut error, args, &grammar);
     error
 }
 
 /// Lists the subcommands under headings, which clap cannot do.
-fn grouped(command: Command) -> Command {
-    let (common, all) = (listing(&command, &COMMON_GROUPS), listing(&command, &GROUPS));
+fn group_subcommands(command: Command) -> Command {
+    let (common, all) =
+        (format_subcommands(&command, &COMMON_GROUPS), format_subcommands(&command, &GROUPS));
     let style = command.get_styles().get_header();
     let options = format!("{style}Options:{style:#}\n{{options}}");
     let head = "{about-with-newline}\n{usage-heading} {usage}";
@@ -100,7 +105,7 @@ fn grouped(command: Command) -> Command {
 }
 
 /// Subcommands that are in no group come last, without their summaries.
-fn listing(command: &Command, groups: &[(&str, &[&str])]) -> String {
+fn format_subcommands(command: &Command, groups: &[(&str, &[&str])]) -> String {
     let visible = command.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
     let (listed, others): (Vec<&str>, Vec<&str>) =
         visible.partition(|name| groups.iter().any(|(_, names)| names.contains(name)));
@@ -131,7 +136,7 @@ mod tests {
     fn the_longest_subcommand_is_separated_from_its_summary() {
         let subcommands = ["get", "retry-after"].map(|name| Command::new(name).about("Summary"));
         let command = Command::new("raftq").subcommands(subcommands);
-        let help = listing(&command, &[("Jobs", &["get", "retry-after"])]);
+        let help = format_subcommands(&command, &[("Jobs", &["get", "retry-after"])]);
         assert!(help.ends_with("  get          Summary\n  retry-after  Summary"), "{help}");
     }
 }

@@ -14,7 +14,7 @@ use crate::cli::support::credentials::{KNOWN, setting};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::owned_files::make_dir;
-use crate::cli::support::user_settings::settle;
+use crate::cli::support::user_settings::save_credentials;
 use crate::client::http::one_request;
 use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
 use crate::net::tls::{CA, CERTIFICATE};
@@ -36,7 +36,7 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(250);
 /// Expands a ticket in the command line into options, and fetches its certificate. A command line
 /// without a ticket is returned unchanged.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    if verb(&args) != Some("node") {
+    if subcommand(&args) != Some("node") {
         return Ok(args);
     }
     let given = |name: &str| {
@@ -52,12 +52,12 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         }
         None
     };
-    let (mut whole, values) = take_joins(&args);
+    let (mut whole, values) = take_join_args(&args);
     let (tickets, mut addrs): (Vec<_>, Vec<_>) = values.into_iter().partition(|it| is_ticket(it));
     let Some(ticket) = tickets.last() else { return Ok(args) };
     let ticket = match ticket.strip_prefix('@') {
-        Some(file) => hung_paths::required("the ticket", Path::new(file), || read(ticket))?,
-        None => read(ticket)?,
+        Some(file) => hung_paths::required("the ticket", Path::new(file), || read_ticket(ticket))?,
+        None => read_ticket(ticket)?,
     };
     let own = ticket.own_address().ok_or_else(|| Failure::usage("the ticket has no address"))?;
     let joins =
@@ -71,8 +71,8 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
             whole.extend([name.into(), value]);
         }
     };
-    let listen =
-        given("--listen").map_or_else(|| listen_at(own), |it| it.to_string_lossy().into_owned());
+    let listen = given("--listen")
+        .map_or_else(|| listen_address(own), |it| it.to_string_lossy().into_owned());
     add("--id", ticket.node.to_string().into());
     add("--listen", listen.clone().into());
     if !joins {
@@ -95,7 +95,7 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         // If `--peers` is given explicitly, a bootstrap node takes its address from that list.
         if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
             let entry = given("--peers").and_then(|it| PeersEntry::find(it.to_str()?, &ticket));
-            let addr = ticket_address::advertised(own, entry, &listen, data, tls_dir);
+            let addr = ticket_address::advertised_address(own, entry, &listen, data, tls_dir);
             add("--advertise", addr.into());
         }
         add("--tls", tls);
@@ -104,7 +104,7 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
 }
 
 /// Removes every `--join` from a command line. Returns the other arguments and the `--join` values.
-fn take_joins(args: &[OsString]) -> (Vec<OsString>, Vec<String>) {
+fn take_join_args(args: &[OsString]) -> (Vec<OsString>, Vec<String>) {
     let (mut rest, mut values, mut args) = (Vec::new(), Vec::new(), args.iter());
     while let Some(arg) = args.next() {
         let value = match arg.to_str() {
@@ -125,7 +125,7 @@ fn is_ticket(text: &str) -> bool {
 }
 
 /// Returns the subcommand: the first word that is neither an option nor an option's value.
-fn verb(args: &[OsString]) -> Option<&str> {
+fn subcommand(args: &[OsString]) -> Option<&str> {
     let mut words = args.iter().skip(1).map(|arg| arg.to_str());
     while let Some(word) = words.next()? {
         match word {
@@ -139,7 +139,7 @@ fn verb(args: &[OsString]) -> Option<&str> {
 
 /// Returns the listen address for an advertised address. A host name is replaced by a wildcard,
 /// because a host may resolve its own name to 127.0.1.1.
-fn listen_at(own: &str) -> String {
+fn listen_address(own: &str) -> String {
     let is_address = own.parse::<SocketAddr>().is_ok();
     let Some((_, port)) = own.rsplit_once(':').filter(|_| !is_address) else { return own.into() };
     let found: Vec<SocketAddr> = own.to_socket_addrs().into_iter().flatten().collect();
@@ -148,7 +148,7 @@ fn listen_at(own: &str) -> String {
 }
 
 /// Parses a ticket, or reads it from a file if the text is `@FILE`.
-pub(in crate::cli) fn read(text: &str) -> Result<Ticket, Failure> {
+pub(in crate::cli) fn read_ticket(text: &str) -> Result<Ticket, Failure> {
     let text = match text.strip_prefix('@') {
         None => text.to_owned(),
         Some(path) => fs::read_to_string(path)
@@ -158,7 +158,7 @@ pub(in crate::cli) fn read(text: &str) -> Result<Ticket, Failure> {
 }
 
 /// Gets a certificate for the node's directory and for the user's settings.
-pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> {
+pub(in crate::cli) fn fetch_certificate(ticket: &Ticket, dir: &Path) -> Result<(), Failure> {
     let save_settings = redeem(ticket, dir)?;
     save_settings();
     announce(ticket, dir);
@@ -219,7 +219,7 @@ fn redeem(ticket: &Ticket, dir: &Path) -> Result<impl FnOnce() + Clone + Send + 
     let folder = dir.display();
     let otherwise = format!("RAFTQ_CA={folder}/{CA} RAFTQ_CERT={folder}/{CERTIFICATE}");
     let (authority, own) = (given.authority, given.certificate + &key);
-    Ok(move || settle(&authority, &own, &otherwise))
+    Ok(move || save_credentials(&authority, &own, &otherwise))
 }
 
 /// Waits until `tls` accepts the certificate of the node at `addr`. Stops early if the node is
@@ -242,12 +242,12 @@ mod tests {
     fn only_a_node_joins() {
         let verb_of = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            verb(&args).map(ToOwned::to_owned)
+            subcommand(&args).map(ToOwned::to_owned)
         };
         assert_eq!(verb_of("raftq --json --timeout 5s node --join x").as_deref(), Some("node"));
         assert_eq!(verb_of("raftq submit -- node --join x").as_deref(), Some("submit"));
         assert_eq!(verb_of("raftq --help"), None);
-        assert_eq!(listen_at("10.0.0.2:7101"), "10.0.0.2:7101");
-        assert_eq!(listen_at("localhost:7101"), "0.0.0.0:7101");
+        assert_eq!(listen_address("10.0.0.2:7101"), "10.0.0.2:7101");
+        assert_eq!(listen_address("localhost:7101"), "0.0.0.0:7101");
     }
 }

@@ -51,7 +51,7 @@ leadership and exits with code 0. The log goes to stderr; set RUST_LOG=debug for
 pub struct NodeArgs {
     /// This node's id: 1 or more, and never reused. It is required to bootstrap a cluster or
     /// replace a node.
-    #[arg(long, value_name = "N", value_parser = id, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", value_parser = parse_id, allow_negative_numbers = true)]
     pub id: Option<u64>,
 
     /// The address to listen on for other nodes and all clients, including `nc` and `curl`.
@@ -113,7 +113,7 @@ pub struct NodeArgs {
     /// Slots for commands on this node; 0 runs none, and `auto` is one per usable core. A command
     /// takes one by default.
     #[arg(long, value_name = "N", default_value_t = 4, allow_negative_numbers = true)]
-    #[arg(value_parser = equipment::slots)]
+    #[arg(value_parser = equipment::parse_slots)]
     pub slots: u32,
 
     /// A tag that jobs can require with submit --tag, such as gpu or zone=a (repeatable, up to 16).
@@ -274,7 +274,7 @@ pub struct NodeArgs {
     pub equipment: EquipmentArgs,
 }
 
-fn id(text: &str) -> Result<u64, String> {
+fn parse_id(text: &str) -> Result<u64, String> {
     match values::number(text)? {
         0 => Err("a node id must be 1 or more".into()),
         id => Ok(id),
@@ -366,7 +366,7 @@ fn check_one_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), St
 /// fails after a timeout waiting for the listen address or a directory.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     check_access(&args).map_err(Failure::usage)?;
-    args.equipment.fault(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
+    args.equipment.validation_error(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
     let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
     let equipment = args.equipment.clone();
     let config = config(args);

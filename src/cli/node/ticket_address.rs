@@ -51,7 +51,7 @@ impl PeersEntry {
 
 /// Returns the address to advertise. The ticket's address is used unless `listen` has changed since
 /// the first start, or `--peers` has a better one.
-pub(super) fn advertised(
+pub(super) fn advertised_address(
     ticket_addr: &str,
     entry: Option<PeersEntry>,
     listen: &str,
@@ -70,14 +70,14 @@ pub(super) fn advertised(
         first.filter(|first| first != value)
     };
     let moved = first_if_changed(LISTEN_RECORD, listen);
-    let moved = moved.map(|first| after_move(ticket_addr, &first, listen));
+    let moved = moved.map(|first| address_after_move(ticket_addr, &first, listen));
     let first_entry = first_if_changed(ENTRY_RECORD, entry.as_ref().map_or("", |it| &it.addr));
     let entry = entry.filter(|_| first_entry.is_some());
     let entry = entry.filter(|it| it.replaces(moved.as_deref().unwrap_or(ticket_addr), listen));
     if let Some(addr) = entry.map(|it| it.addr).or(moved) {
         return addr;
     }
-    if reaches(ticket_addr, listen) == Some(false) {
+    if can_reach(ticket_addr, listen) == Some(false) {
         narrate(&format!(
             "raftq: warning: this node listens on {listen} but advertises {ticket_addr}, the \
              address in its ticket. That is correct behind NAT or port forwarding; otherwise add \
@@ -95,14 +95,14 @@ fn read_record(path: &Path, ticket_addr: &str) -> Option<String> {
 }
 
 /// Returns the address of a node whose listen address has changed.
-fn after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
+fn address_after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
     let wildcard = listen.parse::<SocketAddr>().ok().filter(|addr| addr.ip().is_unspecified());
     match (wildcard, ticket_addr.rsplit_once(':')) {
         // A wildcard address specifies no host, so only the port can have changed.
         (Some(new), Some((host, _))) if !first_listen.ends_with(&format!(":{}", new.port())) => {
             format!("{host}:{}", new.port())
         }
-        (None, _) if reaches(ticket_addr, listen) != Some(true) => listen.to_owned(),
+        (None, _) if can_reach(ticket_addr, listen) != Some(true) => listen.to_owned(),
         _ => ticket_addr.to_owned(),
     }
 }
@@ -110,13 +110,13 @@ fn after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
 /// Returns whether `addr` belongs to this host, and reaches `listen` directly.
 fn leads_here(addr: &str, listen: &str) -> bool {
     let is_local = |found: SocketAddr| UdpSocket::bind((found.ip(), 0)).is_ok();
-    reaches(addr, listen) == Some(true)
+    can_reach(addr, listen) == Some(true)
         && addr.to_socket_addrs().is_ok_and(|mut all| all.any(is_local))
 }
 
 /// Returns whether a connection to `addr` can reach `listen` directly. Returns `None` if a host
 /// name does not resolve.
-fn reaches(addr: &str, listen: &str) -> Option<bool> {
+fn can_reach(addr: &str, listen: &str) -> Option<bool> {
     if addr == listen {
         return Some(true);
     }
@@ -139,7 +139,7 @@ mod tests {
         let (nat, private, moved) = ("192.0.2.1:7101", "127.0.0.1:7101", "127.0.0.2:7101");
         let start = |addr: &str| {
             let entry = PeersEntry { addr: addr.into(), is_initial: false };
-            let addr = advertised(nat, Some(entry), "0.0.0.0:7101", &dir, &dir);
+            let addr = advertised_address(nat, Some(entry), "0.0.0.0:7101", &dir, &dir);
             fs::write(dir.join(identity::NAME), "").unwrap();
             addr
         };

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::cli::jobs::{self, WaitArgs};
-use crate::cli::submit::array_args::{ArrayArgs, rejected};
+use crate::cli::submit::array_args::{ArrayArgs, input_error};
 use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
 use crate::cli::submit::local_options::resolve;
 use crate::cli::submit::output_files::OutputFiles;
@@ -72,7 +72,7 @@ impl Plan {
         let pattern = JobOptions { command, payload, unique: None, ..args.options.clone() };
         let has_lines = array.each_line.is_some();
         let template = Template::for_array((&pattern, placement), has_lines)
-            .map_err(|why| rejected("invalid array", &why))?;
+            .map_err(|why| input_error("invalid array", &why))?;
         let is_stdin_free = !reads_stdin && args.payload.as_deref() != Some("-");
         let id = args.id.unwrap_or_else(Session::new_id);
         let defaults = JobOptions {
@@ -84,7 +84,7 @@ impl Plan {
             ..resolve(args.options.clone(), is_stdin_free).map_err(Failure::usage)?
         };
         let queue = args.queue.clone();
-        Ok(Self { id, queue, body, template, defaults, values: array.values()? })
+        Ok(Self { id, queue, body, template, defaults, values: array.element_values()? })
     }
 
     /// Iterates over the elements, starting at a position.
@@ -100,7 +100,7 @@ impl Plan {
         let rest = usize::try_from(from).ok().and_then(|from| self.values.get(from..));
         (from..).zip(rest.unwrap_or_default()).map(move |(at, [index, line])| {
             let element = self.element(element_id(self.id, at), index, line, defaults);
-            element.map_err(|why| rejected(&format!("element {index}"), &why))
+            element.map_err(|why| input_error(&format!("element {index}"), &why))
         })
     }
 
@@ -130,15 +130,15 @@ impl Plan {
 
     /// Returns the array's digest, which ignores inherited variables, because each login has its
     /// own. Version 0.4.0 included them, so an `existing` array may have that form instead.
-    fn identity(&self, existing: Option<&JobView>, session: &Session) -> Result<u64, Failure> {
+    fn stable_digest(&self, existing: Option<&JobView>, session: &Session) -> Result<u64, Failure> {
         let Some(inherited) = &self.defaults.inherited_env else { return self.digest(b'a', None) };
         let digest = self.digest(b'h', None)?;
         let Some(existing) = existing else { return Ok(digest) };
-        let first = find(element_id(self.id, 0), session).ok().flatten();
-        let earlier = first.as_ref().map(|first| &setup_of(first.options.as_deref()).env);
-        if setup_of(existing.options.as_deref()).array_digest == Some(digest) {
+        let first = find_job(element_id(self.id, 0), session).ok().flatten();
+        let earlier = first.as_ref().map(|first| &setup_from_options(first.options.as_deref()).env);
+        if setup_from_options(existing.options.as_deref()).array_digest == Some(digest) {
             if let Some(earlier) = earlier {
-                self.note_changed_variables(earlier)?;
+                self.report_changed_variables(earlier)?;
             }
             return Ok(digest);
         }
@@ -150,9 +150,9 @@ impl Plan {
     }
 
     /// Names the variables in which the first element now differs from the accepted one.
-    fn note_changed_variables(&self, earlier: &Variables) -> Result<(), Failure> {
+    fn report_changed_variables(&self, earlier: &Variables) -> Result<(), Failure> {
         let Some(first) = self.elements(0).next().transpose()? else { return Ok(()) };
-        let now = &setup_of(first.options.as_deref()).env;
+        let now = &setup_from_options(first.options.as_deref()).env;
         let names = earlier.keys().chain(now.keys()).map(String::as_str);
         let is_changed = |name: &&str| {
             earlier.get(*name) != now.get(*name) && !name.starts_with(INHERITED_PREFIX)
@@ -169,7 +169,7 @@ impl Plan {
     }
 
     /// Returns the array's own job. `digest` makes other elements under the same id a conflict.
-    fn own_job(&self, asked: &JobOptions, digest: u64) -> Result<NewJob, Failure> {
+    fn array_job(&self, asked: &JobOptions, digest: u64) -> Result<NewJob, Failure> {
         let fixed = asked.meta.iter().flatten().filter(|it| !has_placeholder(&it.value));
         let own = JobOptions {
             unique: asked.unique.clone(),
@@ -206,9 +206,9 @@ pub(in crate::cli) fn run(
     for (count, element) in (1..).zip(plan.elements(0)) {
         let element = element?;
         if let Some(fault) = element.fault() {
-            return Err(rejected("invalid array", &fault));
+            return Err(input_error("invalid array", &fault));
         }
-        files.claim(&element).map_err(|why| rejected("invalid array", &why))?;
+        files.claim(&element).map_err(|why| input_error("invalid array", &why))?;
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
         if count > CHUNK_JOBS_MAX && bytes > *bytes_max {
             return Err(Failure::other(format!(
@@ -224,8 +224,8 @@ pub(in crate::cli) fn run(
             needs.extend(Need::of(&element));
         }
     }
-    let existing = args.id.map(|id| find(id, session)).transpose()?.flatten();
-    let mut own = plan.own_job(&args.options, plan.identity(existing.as_ref(), session)?)?;
+    let existing = args.id.map(|id| find_job(id, session)).transpose()?.flatten();
+    let mut own = plan.array_job(&args.options, plan.stable_digest(existing.as_ref(), session)?)?;
     if let Some(existing) = existing.as_ref().filter(|_| placement.has_queue()) {
         own.queue = existing.queue.clone();
     }
@@ -280,7 +280,7 @@ fn send(
     };
     // If possible, the first elements go with the array, so that their rejection leaves nothing.
     let is_alone = exists || args.options.unique.is_some();
-    let first = chunk(plan, 0)?;
+    let first = next_chunk(plan, 0)?;
     let mut sent = if is_alone { 0 } else { first.len() as u64 };
     let begin = |own: NewJob| {
         if is_alone {
@@ -312,7 +312,7 @@ fn send(
     }
     let mut count = Count::begin(total, args.progress);
     while sent < total {
-        let jobs = chunk(plan, sent)?;
+        let jobs = next_chunk(plan, sent)?;
         sent += jobs.len() as u64;
         let results = session.submit_atomic(jobs).map_err(|it| unfinished(it.failure))?;
         array.index = results.iter().map(|it| it.index).fold(array.index, Option::max);
@@ -333,14 +333,14 @@ fn send(
 
 /// Returns how many elements an array has accepted, or `None` if there is no such job.
 fn submitted_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
-    Ok(find(id, session)?.map(|job| job.members.map_or(0, |members| members.submitted())))
+    Ok(find_job(id, session)?.map(|job| job.members.map_or(0, |members| members.submitted())))
 }
 
-fn setup_of(options: Option<&Options>) -> &Setup {
+fn setup_from_options(options: Option<&Options>) -> &Setup {
     options.and_then(|options| options.setup.as_deref()).unwrap_or(Setup::NONE)
 }
 
-fn find(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
+fn find_job(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
     match session.get(id) {
         Ok(job) => Ok(Some(job)),
         Err(failure) if failure.exit == Exit::NotFound => Ok(None),
@@ -349,7 +349,7 @@ fn find(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
 }
 
 /// Returns the elements for one request, which are at least one.
-fn chunk(plan: &Plan, from: u64) -> Result<Vec<NewJob>, Failure> {
+fn next_chunk(plan: &Plan, from: u64) -> Result<Vec<NewJob>, Failure> {
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     for element in plan.elements(from).take(CHUNK_JOBS_MAX) {
         let element = element?;

@@ -43,10 +43,10 @@ impl ArrayArgs {
     }
 
     /// Returns each element's index and line.
-    pub(super) fn values(&self) -> Result<Vec<[String; 2]>, Failure> {
+    pub(super) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
         let Some(path) = &self.each_line else {
-            let indexes = range::indexes(self.array.as_deref().unwrap_or_default());
-            let indexes = indexes.map_err(|why| rejected("--array", &why))?;
+            let indexes = range::parse_indexes(self.array.as_deref().unwrap_or_default());
+            let indexes = indexes.map_err(|why| input_error("--array", &why))?;
             return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
         };
         if path == Path::new("-") {
@@ -63,8 +63,8 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
     let (mut text, mut values, mut bytes) = (TextStream::new(source), Vec::new(), 0);
     loop {
         let number = text.line_number();
-        let fault = |why: &str| rejected(&format!("--each-line: line {number}"), why);
-        let Some(line) = text.line().map_err(|why| with_file_name_hint(fault(&why)))? else {
+        let fault = |why: &str| input_error(&format!("--each-line: line {number}"), why);
+        let Some(line) = text.read_line().map_err(|why| with_file_name_hint(fault(&why)))? else {
             break;
         };
         bytes += line.len() + 1;
@@ -75,13 +75,13 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
             continue;
         }
         if values.len() == ELEMENTS_MAX as usize {
-            return Err(fault(&range::too_many()));
+            return Err(fault(&range::too_many_error()));
         }
         values.push([number.to_string(), line]);
     }
     // There would be no id to print, and an empty input often means that its producer has failed.
     if values.is_empty() {
-        return Err(rejected("--each-line", "the input has no lines"));
+        return Err(input_error("--each-line", "the input has no lines"));
     }
     Ok(values)
 }
@@ -98,7 +98,7 @@ fn with_file_name_hint(failure: Failure) -> Failure {
 }
 
 /// Every line of `why` after the first becomes a hint.
-pub(super) fn rejected(place: &str, why: &str) -> Failure {
+pub(super) fn input_error(place: &str, why: &str) -> Failure {
     let mut lines = why.lines();
     let first = lines.next().unwrap_or_default();
     lines.fold(Failure::usage(format!("{place}: {first}{NOTHING_SUBMITTED}")), Failure::hint)

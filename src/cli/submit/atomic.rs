@@ -16,7 +16,7 @@ pub fn collect<R: Read>(items: &mut Items<'_, R>) -> Result<Vec<Item>, Failure> 
     while let Some(item) = items.next_item()? {
         bytes = bytes.saturating_add(item.job.body.len());
         if all.len() == ATOMIC_JOBS_MAX || bytes > BATCH_BYTES_MAX {
-            return Err(too_large(item.line));
+            return Err(too_large_error(item.line));
         }
         all.push(item);
     }
@@ -24,7 +24,7 @@ pub fn collect<R: Read>(items: &mut Items<'_, R>) -> Result<Vec<Item>, Failure> 
     Ok(all)
 }
 
-fn too_large(line: u64) -> Failure {
+fn too_large_error(line: u64) -> Failure {
     Failure::usage(format!(
         "line {line} of the batch: with --atomic the limit is {ATOMIC_JOBS_MAX} jobs and \
          {BATCH_BYTES_MAX} bytes (2 MiB); nothing was submitted"

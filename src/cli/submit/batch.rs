@@ -44,16 +44,16 @@ pub(super) const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
 
 /// Maximum number of jobs that `--wait` waits for. Each uses about 70 bytes. For later jobs, only
 /// the id is printed.
-const WAITED_MAX: usize = 10_000_000;
+const AWAITED_MAX: usize = 10_000_000;
 
 /// Limits the search for matching workers to this many distinct requirements.
 pub(super) const NEEDS_SHOWN_MAX: usize = 16;
 
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
-    run_placed(source, args, &NO_PLACEMENT, session, out)
+    run_with_placement(source, args, &NO_PLACEMENT, session, out)
 }
 
-pub(in crate::cli) fn run_placed(
+pub(in crate::cli) fn run_with_placement(
     source: &Path,
     args: &SubmitArgs,
     placement: &Placement,
@@ -61,7 +61,7 @@ pub(in crate::cli) fn run_placed(
     out: &mut Out,
 ) -> Outcome {
     let args = &args.with_full_ids(session)?;
-    let form = form(args, placement)?;
+    let form = input_format(args, placement)?;
     let mut input = Input::open(source)?;
     times::hold_now();
     // Validate the defaults here, to report an error once instead of for each line.
@@ -77,9 +77,9 @@ pub(in crate::cli) fn run_placed(
     let options = JobOptions { replace: args.replace.then_some(true), group, ..options };
     let defaults = Defaults { queue: args.queue.clone(), options, form };
     if args.atomic {
-        return run_atomic(Items::placed(input, &defaults, placement), args, session, out);
+        return run_atomic(Items::with_placement(input, &defaults, placement), args, session, out);
     }
-    let mut checked = Items::placed(&mut input, &defaults, placement);
+    let mut checked = Items::with_placement(&mut input, &defaults, placement);
     let mut total = 0;
     while checked.next_item()?.is_some() {
         total += 1;
@@ -96,8 +96,8 @@ pub(in crate::cli) fn run_placed(
     let deadline = Deadline::after(session.limit());
     let mut sender = Sender::new(session, args.wait, deadline);
     sender.count = Count::begin(total, args.progress);
-    let mut items = Items::placed(&input.file, &defaults, placement);
-    sender.send_all(&mut items, out).inspect_err(|_| sender.name_from(0))?;
+    let mut items = Items::with_placement(&input.file, &defaults, placement);
+    sender.send_all(&mut items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
     sender.finish(args, out)
 }
 
@@ -114,12 +114,12 @@ fn run_atomic(
     }
     let deadline = Deadline::after(session.limit());
     let mut sender = Sender::new(session, args.wait, deadline);
-    sender.send_atomic(items, out).inspect_err(|_| sender.name_from(0))?;
+    sender.send_atomic(items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
     sender.finish(args, out)
 }
 
 /// An accepted job to wait for.
-struct Waited {
+struct AwaitedJob {
     line: u64,
     id: JobId,
 }
@@ -132,20 +132,20 @@ struct Sender<'a> {
     chunk_bytes: usize,
     /// The groups whose remaining jobs are not sent.
     rejected: RejectedGroups<Refusal>,
-    waited: Vec<Waited>,
+    awaited: Vec<AwaitedJob>,
     /// The collector starts as soon as the first awaited job is accepted. That job may finish long
     /// before the last job is submitted.
     collector: Option<Collector>,
     deadline: Deadline,
     needs: BTreeSet<Need>,
     keys: Keys,
-    past: PastStartTimes,
-    taken: u64,
+    past_start_times: PastStartTimes,
+    accepted: u64,
     /// The highest log index of an accepted job.
     index: Option<Index>,
-    refused: u64,
+    rejected_count: u64,
     /// The worst exit code of a rejected job.
-    worst: Exit,
+    worst_exit: Exit,
     /// The progress line, if shown.
     count: Option<Count>,
 }
@@ -158,16 +158,16 @@ impl<'a> Sender<'a> {
             chunk: Vec::new(),
             chunk_bytes: 0,
             rejected: RejectedGroups::new(),
-            waited: Vec::new(),
+            awaited: Vec::new(),
             collector: None,
             deadline,
             needs: BTreeSet::new(),
             keys: Keys::default(),
-            past: PastStartTimes::default(),
-            taken: 0,
+            past_start_times: PastStartTimes::default(),
+            accepted: 0,
             index: None,
-            refused: 0,
-            worst: Exit::Ok,
+            rejected_count: 0,
+            worst_exit: Exit::Ok,
             count: None,
         }
     }
@@ -177,7 +177,9 @@ impl<'a> Sender<'a> {
         items: &mut Items<'_, R>,
         out: &mut Out,
     ) -> Result<(), Failure> {
-        while let Some(item) = items.next_item().map_err(|failure| self.changed(&failure))? {
+        while let Some(item) =
+            items.next_item().map_err(|failure| self.file_changed_error(&failure))?
+        {
             if self.is_full_for(&item) {
                 self.send(out)?;
             }
@@ -203,10 +205,10 @@ impl<'a> Sender<'a> {
         let results = self
             .session
             .submit_batch_part(jobs, &mut self.rejected)
-            .map_err(|failure| self.stopped(failure, &chunk, first, last))?;
-        self.account(&chunk, results, out)?;
+            .map_err(|failure| self.explain_failure(failure, &chunk, first, last))?;
+        self.record_results(&chunk, results, out)?;
         if let Some(count) = &mut self.count {
-            count.show(self.taken + self.refused, self.refused);
+            count.show(self.accepted + self.rejected_count, self.rejected_count);
         }
         Ok(())
     }
@@ -216,11 +218,11 @@ impl<'a> Sender<'a> {
         let submitted = self.session.submit_atomic(jobs);
         let submitted =
             submitted.map_err(|not_taken| atomic::explain(not_taken, &items, self.session))?;
-        self.account(&items, submitted.into_iter().map(Ok).collect(), out)
+        self.record_results(&items, submitted.into_iter().map(Ok).collect(), out)
     }
 
     /// Records each result, and prints it unless `--wait` applies to the job.
-    fn account(
+    fn record_results(
         &mut self,
         chunk: &[Item],
         results: Vec<Result<Submitted, Failure>>,
@@ -231,12 +233,12 @@ impl<'a> Sender<'a> {
         }
         let last = chunk.last().map_or(0, |item| item.line);
         let mut shown = Vec::with_capacity(chunk.len());
-        let waited_before = self.waited.len();
+        let waited_before = self.awaited.len();
         for (item, result) in chunk.iter().zip(results) {
-            let is_waited = (self.wait_all || item.wait) && self.waited.len() < WAITED_MAX;
+            let is_waited = (self.wait_all || item.wait) && self.awaited.len() < AWAITED_MAX;
             match &result {
-                Ok(submitted) => self.take(item, submitted, is_waited),
-                Err(failure) => self.refuse(item, failure),
+                Ok(submitted) => self.record_accepted(item, submitted, is_waited),
+                Err(failure) => self.record_rejected(item, failure),
             }
             if !is_waited {
                 shown.push(BatchShape::new(
@@ -245,7 +247,7 @@ impl<'a> Sender<'a> {
                 ));
             }
         }
-        let ids: Vec<JobId> = self.waited.iter().skip(waited_before).map(|job| job.id).collect();
+        let ids: Vec<JobId> = self.awaited.iter().skip(waited_before).map(|job| job.id).collect();
         match &self.collector {
             Some(collector) => collector.add(&ids),
             None if ids.is_empty() => {}
@@ -259,7 +261,7 @@ impl<'a> Sender<'a> {
                 narrate(&format!("raftq: line {line}: job {id} was accepted"))
             });
             let why = format!("the ids could not be printed: {}", failure.message);
-            Failure::new(worse(self.worst, Exit::Failure), why)
+            Failure::new(worse(self.worst_exit, Exit::Failure), why)
                 .hint(format!("Nothing after line {last} was sent."))
         })
     }
@@ -281,7 +283,7 @@ impl<'a> Sender<'a> {
         out.flush()
     }
 
-    fn take(&mut self, item: &Item, submitted: &Submitted, is_waited: bool) {
+    fn record_accepted(&mut self, item: &Item, submitted: &Submitted, is_waited: bool) {
         let id = submitted.id;
         if id != item.job.id
             && let Some(warning) = self.keys.look(item.line, &item.job, id, self.session)
@@ -289,16 +291,16 @@ impl<'a> Sender<'a> {
             self.clear_line();
             narrate(&format!("raftq: {warning}"));
         }
-        self.taken += 1;
+        self.accepted += 1;
         self.index = self.index.max(submitted.index);
         if id == item.job.id
-            && let Some(warning) = self.past.warning_for(item.line, &item.job)
+            && let Some(warning) = self.past_start_times.warning_for(item.line, &item.job)
         {
             self.clear_line();
             narrate(&format!("raftq: {warning}"));
         }
         if is_waited {
-            self.waited.push(Waited { line: item.line, id });
+            self.awaited.push(AwaitedJob { line: item.line, id });
         }
         if submitted.created && self.needs.len() < NEEDS_SHOWN_MAX {
             self.needs.extend(Need::of(&item.job));
@@ -306,10 +308,10 @@ impl<'a> Sender<'a> {
     }
 
     /// Reports a job that was rejected or whose outcome is unknown.
-    fn refuse(&mut self, item: &Item, failure: &Failure) {
+    fn record_rejected(&mut self, item: &Item, failure: &Failure) {
         self.clear_line();
-        self.refused += 1;
-        self.worst = worse(self.worst, failure.exit);
+        self.rejected_count += 1;
+        self.worst_exit = worse(self.worst_exit, failure.exit);
         let (line, id, program) = (item.line, item.job.id, self.session.program());
         if failure.exit == Exit::Unknown {
             narrate(&format!(
@@ -322,9 +324,9 @@ impl<'a> Sender<'a> {
     }
 
     /// Reports the ids of awaited jobs that have not been printed. Skips the first `shown` jobs.
-    fn name_from(&mut self, shown: usize) {
+    fn report_unprinted_ids(&mut self, shown: usize) {
         self.clear_line();
-        for Waited { line, id } in self.waited.iter().skip(shown) {
+        for AwaitedJob { line, id } in self.awaited.iter().skip(shown) {
             narrate(&format!(
                 "raftq: line {line}: job {id} was accepted, but its result is unknown"
             ));
@@ -332,11 +334,17 @@ impl<'a> Sender<'a> {
     }
 
     /// Explains a failed request: what happened to its jobs, and which jobs were not sent.
-    fn stopped(&mut self, failure: Failure, chunk: &[Item], first: u64, last: u64) -> Failure {
+    fn explain_failure(
+        &mut self,
+        failure: Failure,
+        chunk: &[Item],
+        first: u64,
+        last: u64,
+    ) -> Failure {
         self.clear_line();
-        let taken = self.taken;
+        let taken = self.accepted;
         if failure.exit == Exit::Unknown {
-            chunk.iter().for_each(|item| self.refuse(item, &failure));
+            chunk.iter().for_each(|item| self.record_rejected(item, &failure));
             return Failure::new(
                 Exit::Unknown,
                 format!("the outcome of lines {first} to {last} is unknown: {}", failure.message),
@@ -345,7 +353,7 @@ impl<'a> Sender<'a> {
                 "{taken} earlier jobs were accepted; nothing after line {last} was sent."
             ));
         }
-        let exit = worse(self.worst, failure.exit);
+        let exit = worse(self.worst_exit, failure.exit);
         Failure::new(exit, format!("stopped at line {first}: {}", failure.message)).hint(format!(
             "{taken} earlier jobs were accepted. No job at or after line {first} \
                 was accepted."
@@ -353,33 +361,33 @@ impl<'a> Sender<'a> {
     }
 
     /// Builds the error for a file that changed while it was being read.
-    fn changed(&self, failure: &Failure) -> Failure {
+    fn file_changed_error(&self, failure: &Failure) -> Failure {
         let why = NOTHING_SUBMITTED.removed_from(&failure.message);
         Failure::new(
-            worse(self.worst, Exit::Failure),
+            worse(self.worst_exit, Exit::Failure),
             format!("the batch changed while it was being read: {why}"),
         )
-        .hint(format!("{} jobs were accepted before that.", self.taken))
+        .hint(format!("{} jobs were accepted before that.", self.accepted))
     }
 
     /// Prints the summary. With `--wait`, also waits for the jobs.
     fn finish(mut self, args: &SubmitArgs, out: &mut Out) -> Outcome {
         if let Some(count) = self.count.take() {
-            count.end(self.taken + self.refused, self.refused);
+            count.end(self.accepted + self.rejected_count, self.rejected_count);
         }
         self.keys.sum_up();
         submit::print_index(self.index, args);
         workers::warn_unserved(&self.needs, self.deadline, self.session);
-        let mut exit = self.worst;
+        let mut exit = self.worst_exit;
         if let Some(collector) = self.collector.take() {
             exit = worse(exit, self.wait(&collector, out)?);
         }
-        if self.refused > 0 {
+        if self.rejected_count > 0 {
             return Err(Failure::new(
                 exit,
                 format!(
                     "{} jobs were accepted, {} were not accepted or have an unknown outcome",
-                    self.taken, self.refused
+                    self.accepted, self.rejected_count
                 ),
             ));
         }
@@ -391,7 +399,7 @@ impl<'a> Sender<'a> {
         let (mut shown, mut printed) = (0, Exit::Ok);
         let json = self.session.json();
         let waited = jobs::show_all(collector, |id, result| {
-            let line = self.waited.get(shown).map_or(0, |waited| waited.line);
+            let line = self.awaited.get(shown).map_or(0, |waited| waited.line);
             match result {
                 Ok(job) => {
                     if job.status.is_final() {
@@ -414,9 +422,9 @@ impl<'a> Sender<'a> {
             Ok(())
         });
         waited.map(|exit| worse(exit, printed)).map_err(|failure| {
-            self.name_from(shown);
+            self.report_unprinted_ids(shown);
             let failure = submit::once_taken(failure);
-            Failure { exit: worse(self.worst, failure.exit), ..failure }
+            Failure { exit: worse(self.worst_exit, failure.exit), ..failure }
         })
     }
 }
@@ -430,7 +438,7 @@ pub(super) fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, 
         .map_err(|_binary| Failure::usage("a payload with placeholders must be UTF-8 text"))
 }
 
-fn form(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
+fn input_format(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
     if args.csv.is_some() {
         let JobOptions { unique, group, chdir, env, stdout, stderr, .. } = args.options.clone();
         let payload =
@@ -478,7 +486,7 @@ impl Input {
             Failure::usage(format!("cannot read the batch from {}: {error}", source.display()))
         };
         if source == Path::new("-") {
-            return Self::of_stream(Box::new(io::stdin()));
+            return Self::from_stream(Box::new(io::stdin()));
         }
         let file = File::open(source).map_err(unreadable)?;
         let kind = file.metadata().map_err(unreadable)?;
@@ -491,12 +499,12 @@ impl Input {
         if kind.is_file() {
             Ok(Self { file, stream: None, copied_bytes: 0 })
         } else {
-            Self::of_stream(Box::new(file))
+            Self::from_stream(Box::new(file))
         }
     }
 
     /// Creates an unlinked temporary file for the copy.
-    fn of_stream(stream: Box<dyn Read>) -> Result<Self, Failure> {
+    fn from_stream(stream: Box<dyn Read>) -> Result<Self, Failure> {
         let failed =
             |error: io::Error| Failure::other(format!("cannot create a temporary file: {error}"));
         let path = std::env::temp_dir().join(format!("raftq-batch-{}", Session::new_id()));

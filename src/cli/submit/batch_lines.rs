@@ -51,10 +51,10 @@ pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Optio
     if text.is_empty() {
         return Ok(None);
     }
-    item(number, json_objects::read(text, number)?, defaults).map(Some)
+    build_item(number, json_objects::read(text, number)?, defaults).map(Some)
 }
 
-fn item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, String> {
+fn build_item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, String> {
     let asked = resolve(asked, false)?;
     let wait = asked.wait.unwrap_or_default();
     let id = asked.id.unwrap_or_else(Session::new_id);
@@ -71,13 +71,13 @@ fn item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, Strin
 pub struct Items<'a, R> {
     text: TextStream<R>,
     defaults: &'a Defaults,
-    jobs: Jobs<'a>,
+    jobs: JobReader<'a>,
     files: OutputFiles,
 }
 
 /// The reader for each [`Form`]. A reader returns the next job or an error, and records its first
 /// line number.
-enum Jobs<'a> {
+enum JobReader<'a> {
     Json(Objects),
     Shell(Commands),
     Csv(Box<Rows<'a>>),
@@ -85,14 +85,18 @@ enum Jobs<'a> {
 
 impl<'a, R: Read> Items<'a, R> {
     pub fn new(source: R, defaults: &'a Defaults) -> Self {
-        Self::placed(source, defaults, &NO_PLACEMENT)
+        Self::with_placement(source, defaults, &NO_PLACEMENT)
     }
 
-    pub(super) fn placed(source: R, defaults: &'a Defaults, placement: &'a Placement) -> Self {
+    pub(super) fn with_placement(
+        source: R,
+        defaults: &'a Defaults,
+        placement: &'a Placement,
+    ) -> Self {
         let jobs = match &defaults.form {
-            Form::Json => Jobs::Json(Objects::default()),
-            Form::Shell => Jobs::Shell(Commands::default()),
-            Form::Csv(pattern) => Jobs::Csv(Box::new(Rows::new((&**pattern, placement)))),
+            Form::Json => JobReader::Json(Objects::default()),
+            Form::Shell => JobReader::Shell(Commands::default()),
+            Form::Csv(pattern) => JobReader::Csv(Box::new(Rows::new((&**pattern, placement)))),
         };
         Self { text: TextStream::new(source), defaults, jobs, files: OutputFiles::default() }
     }
@@ -100,41 +104,42 @@ impl<'a, R: Read> Items<'a, R> {
     pub fn next_item(&mut self) -> Result<Option<Item>, Failure> {
         let mut line = self.text.line_number();
         let asked = match &mut self.jobs {
-            Jobs::Json(objects) => objects.next(&mut self.text, &mut line),
-            Jobs::Shell(commands) => commands.next(&mut self.text, &mut line),
-            Jobs::Csv(rows) => rows.next(&mut self.text, &mut line),
+            JobReader::Json(objects) => objects.next(&mut self.text, &mut line),
+            JobReader::Shell(commands) => commands.next(&mut self.text, &mut line),
+            JobReader::Csv(rows) => rows.next(&mut self.text, &mut line),
         };
-        let item =
-            asked.and_then(|asked| asked.map(|asked| item(line, asked, self.defaults)).transpose());
-        let item = item.map_err(|why| self.malformed(line, &why))?;
+        let item = asked.and_then(|asked| {
+            asked.map(|asked| build_item(line, asked, self.defaults)).transpose()
+        });
+        let item = item.map_err(|why| self.malformed_line_error(line, &why))?;
         if let Some(item) = &item {
-            self.files.claim(&item.job).map_err(|why| self.malformed(line, &why))?;
+            self.files.claim(&item.job).map_err(|why| self.malformed_line_error(line, &why))?;
         }
         Ok(item)
     }
 
     /// Warns about skipped lines that might have been jobs.
     pub fn tell_skipped(&self) {
-        if let Jobs::Csv(rows) = &self.jobs
-            && let Some(remark) = rows.remark()
+        if let JobReader::Csv(rows) = &self.jobs
+            && let Some(remark) = rows.header_notice()
         {
             narrate(&format!("raftq: {remark}"));
         }
     }
 
     /// Builds the error for a malformed line. Every line of `why` after the first becomes a hint.
-    fn malformed(&self, line: u64, why: &str) -> Failure {
+    fn malformed_line_error(&self, line: u64, why: &str) -> Failure {
         let mut lines = why.lines();
         let why = lines.next().unwrap_or_default();
-        let exit = if self.text.is_broken() { Exit::Failure } else { Exit::Usage };
+        let exit = if self.text.has_io_error() { Exit::Failure } else { Exit::Usage };
         let failure = |place: &str| {
             Failure::new(exit, format!("line {line} of the batch{place}: {why}{NOTHING_SUBMITTED}"))
         };
         let failure = match &self.jobs {
-            Jobs::Json(objects) => failure(&objects.place()).hint(
+            JobReader::Json(objects) => failure(&objects.describe_position()).hint(
                 r#"A line is {"command":["echo","hello"]} or {"queue":"mail","payload":"text"}."#,
             ),
-            Jobs::Shell(_) | Jobs::Csv(_) => failure(""),
+            JobReader::Shell(_) | JobReader::Csv(_) => failure(""),
         };
         lines.fold(failure, Failure::hint)
     }

@@ -6,7 +6,7 @@ use std::io::Read;
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
 use crate::cli::submit::template::{Pattern, Template};
-use crate::cli::support::text_stream::{TextStream, bounded};
+use crate::cli::support::text_stream::{TextStream, check_length};
 use crate::format::job_options::JobOptions;
 
 /// Candidate separators. The most frequent candidate in the header wins. Later candidates win ties,
@@ -27,7 +27,7 @@ struct Header {
     /// The header has spaces around its separators, so cells are trimmed too.
     is_padded: bool,
     /// The header's line number, if rows above it were skipped.
-    below_titles: Option<u64>,
+    line_after_titles: Option<u64>,
     /// The header has one cell, and whole rows become payloads. It may then be a title instead.
     may_be_title: bool,
     template: Template,
@@ -53,22 +53,23 @@ impl<'a> Rows<'a> {
             *line = at;
             return header.job(&cells?).map(Some);
         }
-        while let Some(first) = filled_line(text, line)? {
-            if header.may_be_title && unquoted(&first).any(|byte| SEPARATORS.contains(&byte)) {
+        while let Some(first) = next_nonblank_line(text, line)? {
+            if header.may_be_title && unquoted_bytes(&first).any(|byte| SEPARATORS.contains(&byte))
+            {
                 return Err("the header has one column, but this line seems to have several: \
                     remove any title above the header, or put this cell in double quotes"
                     .into());
             }
-            let cells = row(&mut header.parser, first, text)?;
-            if filled_width(&cells) > 0 {
+            let cells = read_row(&mut header.parser, first, text)?;
+            if nonblank_width(&cells) > 0 {
                 return header.job(&cells).map(Some);
             }
         }
         Ok(None)
     }
 
-    pub(in crate::cli) fn remark(&self) -> Option<String> {
-        let line = self.header.as_ref()?.below_titles?;
+    pub(in crate::cli) fn header_notice(&self) -> Option<String> {
+        let line = self.header.as_ref()?.line_after_titles?;
         Some(format!("line {line} is the header; the lines above it were skipped"))
     }
 }
@@ -83,19 +84,20 @@ impl Header {
     ) -> Result<Option<Self>, String> {
         let (mut named, mut widest, mut fault) = (None, 0, None);
         for _ in 0..=TITLE_ROWS_MAX {
-            let Some(first) = filled_line(text, line)? else { break };
+            let Some(first) = next_nonblank_line(text, line)? else { break };
             // Excel specifies the separator in a line of this form.
             if let [b's', b'e', b'p', b'=', separator] = first.as_bytes() {
                 named = Some(*separator);
                 continue;
             }
-            let mut parser =
-                ReaderBuilder::new().delimiter(named.unwrap_or_else(|| separator(&first))).build();
-            let cells = match row(&mut parser, first, text) {
+            let mut parser = ReaderBuilder::new()
+                .delimiter(named.unwrap_or_else(|| detect_separator(&first)))
+                .build();
+            let cells = match read_row(&mut parser, first, text) {
                 Err(_) if fault.is_some() => continue,
                 cells => cells?,
             };
-            let (names, width) = (trimmed(&cells), name_count(&cells));
+            let (names, width) = (trim_cells(&cells), name_count(&cells));
             if fault.is_some() && width <= widest {
                 continue;
             }
@@ -108,7 +110,7 @@ impl Header {
                         may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
                         names,
                         is_padded: is_padded(&cells),
-                        below_titles: fault.map(|_| *line),
+                        line_after_titles: fault.map(|_| *line),
                         template,
                         read_ahead: VecDeque::new(),
                     };
@@ -136,22 +138,22 @@ impl Header {
         line: &mut u64,
     ) -> Result<(), String> {
         for _ in 0..TITLE_ROWS_MAX {
-            let width = filled_width(&self.names);
+            let width = nonblank_width(&self.names);
             if width == self.names.len() {
                 break;
             }
-            let Some(first) = filled_line(text, line)? else { break };
-            let cells = row(&mut self.parser, first, text);
+            let Some(first) = next_nonblank_line(text, line)? else { break };
+            let cells = read_row(&mut self.parser, first, text);
             if let Ok(cells) = &cells
-                && name_count(cells) > name_count(&self.names) && filled_width(cells) > width
+                && name_count(cells) > name_count(&self.names) && nonblank_width(cells) > width
                 // Below several names, a row that also ends in a separator is more likely data.
-                && (width == 1 || filled_width(cells) == cells.len())
-                && let Ok(template) = Template::new(pattern, &trimmed(cells))
+                && (width == 1 || nonblank_width(cells) == cells.len())
+                && let Ok(template) = Template::new(pattern, &trim_cells(cells))
             {
-                (self.names, self.is_padded) = (trimmed(cells), is_padded(cells));
-                (self.template, self.below_titles) = (template, Some(*line));
+                (self.names, self.is_padded) = (trim_cells(cells), is_padded(cells));
+                (self.template, self.line_after_titles) = (template, Some(*line));
                 self.read_ahead.clear();
-            } else if !cells.as_ref().is_ok_and(|cells| filled_width(cells) == 0) {
+            } else if !cells.as_ref().is_ok_and(|cells| nonblank_width(cells) == 0) {
                 self.read_ahead.push_back((*line, cells));
             }
         }
@@ -179,7 +181,7 @@ impl Header {
     }
 }
 
-fn trimmed(cells: &[String]) -> Vec<String> {
+fn trim_cells(cells: &[String]) -> Vec<String> {
     cells.iter().map(|cell| cell.trim().to_owned()).collect()
 }
 
@@ -189,7 +191,7 @@ fn name_count(cells: &[String]) -> usize {
 }
 
 /// Counts the cells up to the last one that is not blank.
-fn filled_width(cells: &[String]) -> usize {
+fn nonblank_width(cells: &[String]) -> usize {
     cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |at| at + 1)
 }
 
@@ -198,13 +200,14 @@ fn is_padded(header: &[String]) -> bool {
     later.peek().is_some() && later.all(|cell| cell.starts_with(' '))
 }
 
-fn unquoted(line: &str) -> impl Iterator<Item = u8> {
+fn unquoted_bytes(line: &str) -> impl Iterator<Item = u8> {
     line.split('"').step_by(2).flat_map(str::bytes)
 }
 
-fn separator(header: &str) -> u8 {
-    let counts = SEPARATORS
-        .map(|separator| (separator, unquoted(header).filter(|byte| *byte == separator).count()));
+fn detect_separator(header: &str) -> u8 {
+    let counts = SEPARATORS.map(|separator| {
+        (separator, unquoted_bytes(header).filter(|byte| *byte == separator).count())
+    });
     counts
         .into_iter()
         .filter(|(_, count)| *count > 0)
@@ -213,10 +216,13 @@ fn separator(header: &str) -> u8 {
 }
 
 /// Returns the next line. Skips empty lines, code fences and PowerShell's `#TYPE` line.
-fn filled_line(text: &mut TextStream<impl Read>, line: &mut u64) -> Result<Option<String>, String> {
+fn next_nonblank_line(
+    text: &mut TextStream<impl Read>,
+    line: &mut u64,
+) -> Result<Option<String>, String> {
     loop {
         *line = text.line_number();
-        let Some(next) = text.line()? else { return Ok(None) };
+        let Some(next) = text.read_line()? else { return Ok(None) };
         let is_type = *line == 1 && next.starts_with("#TYPE ");
         if !is_type && !matches!(next.trim(), "" | "```" | "```csv" | "```tsv") {
             return Ok(Some(next));
@@ -225,7 +231,7 @@ fn filled_line(text: &mut TextStream<impl Read>, line: &mut u64) -> Result<Optio
 }
 
 /// Reads a row, which spans several lines while a quote is open.
-fn row(
+fn read_row(
     parser: &mut Reader,
     mut written: String,
     text: &mut TextStream<impl Read>,
@@ -236,8 +242,8 @@ fn row(
     loop {
         if at == written.len() {
             let open = || format!("the quote in cell {} is never closed", cells.len() + 1);
-            written.extend([text.line()?.ok_or_else(open)?.as_str(), "\n"]);
-            bounded(written.len()).map_err(|why| format!("{why}, or {}", open()))?;
+            written.extend([text.read_line()?.ok_or_else(open)?.as_str(), "\n"]);
+            check_length(written.len()).map_err(|why| format!("{why}, or {}", open()))?;
         }
         let (result, read, made) =
             parser.read_field(written.as_bytes().get(at..).unwrap_or_default(), &mut piece);

@@ -64,7 +64,7 @@ pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
             Some(value) => drop(kept.insert(name, value)),
         }
     }
-    let secrets = secrets::left_out(&kept, &invalid, is_given);
+    let secrets = secrets::excluded_names(&kept, &invalid, is_given);
     kept.retain(|name, _| !secrets.contains(name) && !is_given(name));
     kept.extend(inherited_marks(&kept));
     if !secrets.is_empty() {

@@ -32,7 +32,7 @@ impl Objects {
                 (None, Some(_)) => {
                     return Err("the array has no closing `]`: is the file cut short?".into());
                 }
-                (Some(b'{'), _) => return self.object(text, *line).map(Some),
+                (Some(b'{'), _) => return self.read_object(text, *line).map(Some),
                 (Some(b'['), None) => self.in_array = Some(0),
                 (Some(b']'), Some(_)) => self.in_array = None,
                 (Some(b'\n'), _) => self.bytes.clear(),
@@ -45,7 +45,7 @@ impl Objects {
                     continue;
                 }
                 (Some(_), _) => {
-                    let rest = text.line()?.unwrap_or_default();
+                    let rest = text.read_line()?.unwrap_or_default();
                     let is_fence = rest.starts_with("```") && !rest.contains('{');
                     if is_fence || rest.starts_with('#') || rest.starts_with("//") {
                         continue;
@@ -60,14 +60,14 @@ impl Objects {
 
     /// Describes the job's position in its array. A line number is not enough, because all jobs may
     /// be on one line.
-    pub(in crate::cli) fn place(&self) -> String {
+    pub(in crate::cli) fn describe_position(&self) -> String {
         self.in_array
             .filter(|count| *count > 0)
             .map(|count| format!(", job {count}"))
             .unwrap_or_default()
     }
 
-    fn object(
+    fn read_object(
         &mut self,
         text: &mut TextStream<impl Read>,
         line: u64,
@@ -113,7 +113,7 @@ const NO_OBJECT: &str = "expected an object in braces\n\
 
 /// Parses one object that starts on `line`.
 pub(in crate::cli) fn read(bytes: &[u8], line: u64) -> Result<JobOptions, String> {
-    if !text_stream::text(bytes)?.starts_with('{') {
+    if !text_stream::validate_text(bytes)?.starts_with('{') {
         return Err(NO_OBJECT.into());
     }
     new_job::read_from_line(bytes, line)

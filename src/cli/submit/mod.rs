@@ -213,7 +213,7 @@ impl SubmitArgs {
         Ok(Self { options: with_full_ids(&self.options, inputs, session)?, ..self.clone() })
     }
 
-    fn asked(&self) -> JobOptions {
+    fn job_options(&self) -> JobOptions {
         JobOptions {
             hold: self.hold,
             replace: self.replace.then_some(true),
@@ -235,7 +235,7 @@ pub(super) fn with_full_ids(
         if after.contains(&Named::Stdin) && is_stdin_taken {
             return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
         }
-        let ids = job_ids::all(after, Purpose::Change, session)?;
+        let ids = job_ids::resolve_all(after, Purpose::Change, session)?;
         if ids.is_empty() {
             return Err(Failure::usage(
                 "the --after list is empty: omit the option to start the job immediately",
@@ -244,7 +244,7 @@ pub(super) fn with_full_ids(
         *after = ids.into_iter().map(Named::from).collect();
     }
     if let Some(batch) = &mut options.in_batch {
-        *batch = job_ids::one(batch, Purpose::Change, session)?.into();
+        *batch = job_ids::resolve_one(batch, Purpose::Change, session)?.into();
     }
     Ok(options)
 }
@@ -256,15 +256,16 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     let args = &args.with_full_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
-    let asked = resolve(args.asked(), args.payload.is_none());
+    let asked = resolve(args.job_options(), args.payload.is_none());
     let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
     let job = NewJob { id, queue: args.queue.clone(), body: body(args)?, options };
     if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
         return Err(Failure::usage(fault));
     }
     let needs = Need::of(&job).into_iter().collect_set();
-    let submitted =
-        session.submit(job.clone()).map_err(|failure| explain(failure, id, args, session))?;
+    let submitted = session
+        .submit(job.clone())
+        .map_err(|failure| with_recovery_hints(failure, id, args, session))?;
     if submitted.id != id {
         narrate(&format!("raftq: {}", unique_conflicts::told(&job, submitted.id, session)));
     }
@@ -305,7 +306,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
         Failure::new(failure.exit, message)
             .hint(format!("To keep waiting: {} wait {id}", session.program()))
     })?;
-    print_end(&job, session, out)
+    print_finished_job(&job, session, out)
 }
 
 pub(super) fn print_index(index: Option<Index>, args: &SubmitArgs) {
@@ -320,11 +321,11 @@ fn print_id(submitted: &Submitted, session: &Session, out: &mut Out) -> Result<(
     } else {
         out.line(&submitted.id.to_string())
     };
-    end_of_print(submitted.id, printed, session, out)
+    flush_printed_id(submitted.id, printed, session, out)
 }
 
 /// Flushes an accepted job's id to stdout. If the write fails, the error includes the id.
-pub(super) fn end_of_print(
+pub(super) fn flush_printed_id(
     id: JobId,
     printed: Result<(), Failure>,
     session: &Session,
@@ -350,7 +351,7 @@ pub fn once_taken(failure: Failure) -> Failure {
 }
 
 /// Prints the job's output, and fails unless the job completed.
-fn print_end(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
+fn print_finished_job(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
     let exit = whole_output::print(job, session, out).map_err(|failure| {
         failure.hint(format!("To see it: {} get {}", session.program(), job.id))
     })?;
@@ -409,7 +410,12 @@ fn read_bounded(source: impl Read, name: &str) -> Result<Bytes, Failure> {
 }
 
 /// Adds recovery commands to a submit whose outcome is unknown.
-fn explain(failure: Failure, id: JobId, args: &SubmitArgs, session: &Session) -> Failure {
+fn with_recovery_hints(
+    failure: Failure,
+    id: JobId,
+    args: &SubmitArgs,
+    session: &Session,
+) -> Failure {
     if failure.exit != Exit::Unknown {
         return failure;
     }
@@ -419,7 +425,7 @@ fn explain(failure: Failure, id: JobId, args: &SubmitArgs, session: &Session) ->
     if args.queue != QueueName::default() {
         again.push_str(&format!(" --queue {}", args.queue));
     }
-    again.push_str(&args.asked().flags());
+    again.push_str(&args.job_options().flags());
     if args.wait {
         again.push_str(" --wait");
     }
@@ -431,12 +437,12 @@ fn explain(failure: Failure, id: JobId, args: &SubmitArgs, session: &Session) ->
     let message = format!("it is unknown whether job {id} was accepted: {}", failure.message);
     Failure::new(Exit::Unknown, message)
         .hint(format!("Check:                       {program} get {id}"))
-        .hint(format!("Or resubmit (no duplicates): {}", with_printf(&again)))
+        .hint(format!("Or resubmit (no duplicates): {}", escape_with_printf(&again)))
 }
 
 /// Rewrites the control characters in a shell's single quotes, so that the command stays exact when
 /// it is printed.
-fn with_printf(command: &str) -> String {
+fn escape_with_printf(command: &str) -> String {
     let each = |c: char| match is_control(c) && !matches!(c, '\t' | '\n') {
         true => {
             let octal: Vec<String> =
@@ -455,7 +461,8 @@ mod tests {
     #[test]
     fn a_command_with_control_characters_can_be_copied() {
         let word = "it's\u{1b}[2J\r\n\u{202e}";
-        let command = with_printf(&command_line(&["printf".into(), "%s".into(), word.into()]));
+        let command =
+            escape_with_printf(&command_line(&["printf".into(), "%s".into(), word.into()]));
         assert_eq!(crate::jobs::terminal::printable(&command), command);
         let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
         assert_eq!(output.stdout, word.as_bytes());

@@ -55,7 +55,7 @@ const SAMPLES: [&str; 33] = [
 const NOT_COPIED: [&str; 4] = ["at", "after", "after-failed", "in-batch"];
 
 /// `get` shows the start time with the status.
-const NOT_IN_WORDS: [&str; 2] = ["in", "at"];
+const NOT_DESCRIBED: [&str; 2] = ["in", "at"];
 
 const ID: JobId = JobId([10; 16]);
 
@@ -84,7 +84,7 @@ fn options_from_json(mut object: Value) -> Options {
     job.unwrap().options.as_deref().cloned().unwrap_or_default()
 }
 
-fn words(options: &Options) -> Vec<(&'static str, String)> {
+fn describe(options: &Options) -> Vec<(&'static str, String)> {
     let job = json!({
         "id": ID, "queue": "default", "status": Status::Pending, "attempt": 0, "output": "",
         "output_cut": false, "created_ms": 0,
@@ -107,8 +107,8 @@ fn each_option_alone_is_printed_copied_described_and_counted() {
         let (asked, options, without) = (parse(line), options_of(line), options_of(required));
         assert_ne!(options, without, "`or` or `options` ignores {line}");
         assert_eq!(parse(&asked.flags()), asked, "`flags` ignores {line}");
-        let is_described = words(&options) != words(&without);
-        assert_eq!(is_described, !NOT_IN_WORDS.contains(&flag), "`options_in_words` of {line}");
+        let is_described = describe(&options) != describe(&without);
+        assert_eq!(is_described, !NOT_DESCRIBED.contains(&flag), "`options_in_words` of {line}");
 
         let copy: JobOptions = serde_json::from_value(json_for_copy(&options).into()).unwrap();
         let expected = Options::shared(options.clone()).filter(|_| !NOT_COPIED.contains(&flag));

@@ -25,7 +25,7 @@ impl OutputFiles {
         let Some(setup) = &options.setup else { return Ok(()) };
         for template in setup.stdout_path.iter().chain(&setup.stderr_path) {
             // The validation of the job reports an invalid template.
-            let Ok(path) = output_path::fill(template, job.id, 1) else { continue };
+            let Ok(path) = output_path::expand(template, job.id, 1) else { continue };
             if DEVICES.contains(&path.as_str()) {
                 continue;
             }

@@ -44,7 +44,7 @@ impl PayloadTemplate {
         let names = last_named.and_then(|at| names.get(..=at)).unwrap_or(names);
         for (at, name) in names.iter().enumerate() {
             if name.is_empty() {
-                return Err(unnamed(at));
+                return Err(unnamed_column_error(at));
             }
             if names.iter().take(at).any(|other| other == name) {
                 return Err(format!("two columns are called {name}: rename one"));
@@ -72,7 +72,7 @@ impl PayloadTemplate {
             Self::Row(names) => {
                 let last_filled = cells.iter().rposition(|cell| !cell.trim().is_empty());
                 if let Some(at) = last_filled.filter(|at| *at >= names.len()) {
-                    return Err(unnamed(at));
+                    return Err(unnamed_column_error(at));
                 }
                 let pair = |(name, cell): (&String, &&str)| {
                     format!("{}:{}", Value::from(name.as_str()), Value::from(*cell))
@@ -89,7 +89,7 @@ impl PayloadTemplate {
     }
 }
 
-fn unnamed(at: usize) -> String {
+fn unnamed_column_error(at: usize) -> String {
     format!("column {} has no name: name it, or use --payload", at + 1)
 }
 
@@ -125,7 +125,7 @@ fn ends_in_string(json: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn filled(template: Option<&str>, cells: [&str; 2]) -> Result<String, String> {
+    fn fill_template(template: Option<&str>, cells: [&str; 2]) -> Result<String, String> {
         PayloadTemplate::new(template, &["to".into(), "cents".into()])?.fill(&cells)
     }
 
@@ -133,17 +133,24 @@ mod tests {
     fn a_cell_cannot_change_the_structure_of_json() {
         let (template, name) = (Some(r#"{"to":"Dear {to}","cents":{cents}}"#), r#"a","admin":"\"#);
         let escaped = r#"{"to":"Dear a\",\"admin\":\"\\","cents":1.50}"#;
-        assert_eq!(filled(template, [name, "1.50"]).unwrap(), escaped);
-        assert!(filled(template, ["a", r#"1,"admin":true"#]).unwrap_err().contains("in quotes"));
-        assert_eq!(filled(None, ["\"a\"", "007"]).unwrap(), r#"{"to":"\"a\"","cents":"007"}"#);
-        assert_eq!(filled(Some("{to}: {cents}"), ["\"a\"", "7"]).unwrap(), "\"a\": 7");
+        assert_eq!(fill_template(template, [name, "1.50"]).unwrap(), escaped);
+        assert!(
+            fill_template(template, ["a", r#"1,"admin":true"#]).unwrap_err().contains("in quotes")
+        );
+        assert_eq!(
+            fill_template(None, ["\"a\"", "007"]).unwrap(),
+            r#"{"to":"\"a\"","cents":"007"}"#
+        );
+        assert_eq!(fill_template(Some("{to}: {cents}"), ["\"a\"", "7"]).unwrap(), "\"a\": 7");
     }
 
     #[test]
     fn malformed_json_is_not_filled_as_text() {
         for template in [r#"{"to":"{to}""#, r#"{ "to": "{to}", }"#, r#"[{"to":"{to}"}"#] {
-            assert!(filled(Some(template), ["a", "1"]).unwrap_err().contains("starts like JSON"));
+            assert!(
+                fill_template(Some(template), ["a", "1"]).unwrap_err().contains("starts like JSON")
+            );
         }
-        assert_eq!(filled(Some("[urgent] {to}"), ["a", "1"]).unwrap(), "[urgent] a");
+        assert_eq!(fill_template(Some("[urgent] {to}"), ["a", "1"]).unwrap(), "[urgent] a");
     }
 }

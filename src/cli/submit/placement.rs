@@ -30,19 +30,21 @@ pub(in crate::cli) struct SubmitOptions {
 impl Args for SubmitOptions {
     fn augment_args(command: Command) -> Command {
         let command = ArrayArgs::augment_args(command);
-        Placement::allow(SubmitArgs::augment_args(command.arg(here::flag())))
+        Placement::allow_placeholders(SubmitArgs::augment_args(command.arg(here::flag())))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         let command = ArrayArgs::augment_args_for_update(command);
-        Placement::allow(SubmitArgs::augment_args_for_update(command.arg(here::flag())))
+        Placement::allow_placeholders(SubmitArgs::augment_args_for_update(
+            command.arg(here::flag()),
+        ))
     }
 }
 
 impl FromArgMatches for SubmitOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = SubmitArgs::from_arg_matches(matches)?;
-        let placement = Placement::take(matches, &mut args);
+        let placement = Placement::take_templates(matches, &mut args);
         let array = ArrayArgs::from_arg_matches(matches)?;
         Ok(Self { args, placement, here: matches.get_flag(here::FLAG), array })
     }
@@ -96,7 +98,7 @@ where
 
 impl Placement {
     /// Lets the flags of `submit` accept placeholders.
-    fn allow(submit: Command) -> Command {
+    fn allow_placeholders(submit: Command) -> Command {
         submit.mut_args(|arg| match arg.get_id().as_str() {
             "queue" => arg.value_parser(or_template(QueueName::default())),
             "tags" => arg.value_parser(or_template(Tag::new("template").expect("it is a tag"))),
@@ -107,7 +109,7 @@ impl Placement {
     }
 
     /// Takes the templates from the arguments of `submit`, and removes their stand-ins from `args`.
-    fn take(matches: &ArgMatches, args: &mut SubmitArgs) -> Self {
+    fn take_templates(matches: &ArgMatches, args: &mut SubmitArgs) -> Self {
         let values = |id| {
             let values = matches.get_raw(id).into_iter().flatten();
             let values: Vec<String> = values.map(|it| it.to_string_lossy().into_owned()).collect();

@@ -178,7 +178,7 @@ const AWS_SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 
 /// Returns the names to leave out: likely secrets, and the variables that work only with one of
 /// those or with an `invalid` one. `is_given` recognizes the variables of `--env`.
-pub(super) fn left_out(
+pub(super) fn excluded_names(
     variables: &BTreeMap<String, String>,
     invalid: &[String],
     is_given: impl Fn(&str) -> bool,
@@ -199,14 +199,15 @@ pub(super) fn left_out(
     let secrets: BTreeSet<&String> =
         inherited().filter(|(name, value)| is_withheld(name, value)).map(|it| it.0).collect();
     let broken: BTreeSet<&str> =
-        secrets.iter().copied().chain(invalid).filter_map(|name| group_of(name)).collect();
-    let is_in_broken_group = |name: &str| group_of(name).is_some_and(|it| broken.contains(it));
+        secrets.iter().copied().chain(invalid).filter_map(|name| variable_group(name)).collect();
+    let is_in_broken_group =
+        |name: &str| variable_group(name).is_some_and(|it| broken.contains(it));
     let names = inherited().map(|(name, _)| name);
     names.filter(|name| secrets.contains(name) || is_in_broken_group(name)).cloned().collect()
 }
 
 /// Names the group of a variable that works only together with others.
-fn group_of(name: &str) -> Option<&'static str> {
+fn variable_group(name: &str) -> Option<&'static str> {
     if name == "GIT_CONFIG_COUNT" || name.starts_with(GIT_KEY) || name.starts_with(GIT_VALUE) {
         return Some("git");
     }
@@ -416,13 +417,13 @@ mod tests {
             };
             let variables = rows.iter().map(|row| (row.1.clone(), row.2.clone())).collect();
             let given = named("given");
-            assert_eq!(left_out(&variables, &[], |name| given.contains(name)), named("omit"));
+            assert_eq!(excluded_names(&variables, &[], |name| given.contains(name)), named("omit"));
         }
     }
 
     #[test]
     fn invalid_variable_takes_its_group_along() {
         let variables = [("GIT_CONFIG_COUNT".to_owned(), "1".to_owned())].into();
-        assert_eq!(left_out(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(), 1);
+        assert_eq!(excluded_names(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(), 1);
     }
 }

@@ -2,15 +2,16 @@
 
 use std::io::Read;
 
-use crate::cli::support::text_stream::{TextStream, bounded};
+use crate::cli::support::text_stream::{TextStream, check_length};
 use crate::format::job_options::JobOptions;
 
 /// Commands that only prepare the shell for later lines.
-const PREPARING: [&str; 9] =
+const SETUP_COMMANDS: [&str; 9] =
     ["cd", "pushd", "export", "set", "unset", "source", ".", "umask", "ulimit"];
 
 /// Words that continue a construct from an earlier line.
-const CONTINUING: [&str; 9] = ["do", "done", "then", "else", "elif", "fi", "esac", "}", ")"];
+const CONTINUATION_WORDS: [&str; 9] =
+    ["do", "done", "then", "else", "elif", "fi", "esac", "}", ")"];
 
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Commands {
@@ -26,7 +27,7 @@ impl Commands {
     ) -> Result<Option<JobOptions>, String> {
         let mut command = loop {
             *line = text.line_number();
-            let Some(first) = text.line()? else { return Ok(None) };
+            let Some(first) = text.read_line()? else { return Ok(None) };
             let first = first.trim_start();
             self.is_bash |= *line == 1 && first.starts_with("#!") && first.contains("bash");
             if !first.is_empty() && !first.starts_with('#') {
@@ -36,11 +37,11 @@ impl Commands {
         let mut is_open = continues_on_next_line(&command);
         while is_open {
             let more = text
-                .line()?
+                .read_line()?
                 .ok_or("the command continues past the last line: is the file cut short?")?;
             is_open = continues_on_next_line(&more);
             command.extend(["\n", &more]);
-            bounded(command.len())?;
+            check_length(command.len())?;
         }
         if command.trim_start_matches('[').starts_with("{\"") {
             return Err("this is JSON: write --batch in place of --lines".into());
@@ -69,29 +70,29 @@ fn continues_on_next_line(line: &str) -> bool {
 /// Detects lines that only work as part of a script. For example, `rm *` after `cd build` would run
 /// in the wrong directory as a separate job.
 fn needs_other_lines(command: &str) -> bool {
-    let steps = steps(command);
+    let steps = split_commands(command);
     let first = steps.first().and_then(|words| words.first());
     let has_document =
         steps.iter().flatten().any(|word| word.starts_with("<<") && !word.starts_with("<<<"));
-    first.is_some_and(|word| CONTINUING.contains(word))
+    first.is_some_and(|word| CONTINUATION_WORDS.contains(word))
         || has_document
         || match steps.as_slice() {
             // The final `cd` only undoes an earlier one, as in `cd a && make && cd ..`.
             [_, .., last] if matches!(last.as_slice(), ["cd", ".." | "-"]) => false,
-            [.., last] => only_prepares(last),
+            [.., last] => is_setup_only(last),
             [] => false,
         }
 }
 
-fn only_prepares(words: &[&str]) -> bool {
+fn is_setup_only(words: &[&str]) -> bool {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
-    words.iter().find(|word| !is_assignment(word)).is_none_or(|word| PREPARING.contains(word))
+    words.iter().find(|word| !is_assignment(word)).is_none_or(|word| SETUP_COMMANDS.contains(word))
 }
 
 /// Splits a line into steps at `;` and `&`, and splits each step into words. Stops at a comment.
 /// Text in quotes or parentheses is not split.
-fn steps(command: &str) -> Vec<Vec<&str>> {
+fn split_commands(command: &str) -> Vec<Vec<&str>> {
     let (mut steps, mut words, mut start) = (Vec::new(), Vec::new(), 0);
     let (mut quote, mut depth) = (None, 0usize);
     let mut signs = command.char_indices().chain([(command.len(), ' ')]);

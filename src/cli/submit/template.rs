@@ -3,7 +3,7 @@
 use crate::cli::submit::array_args::LINE;
 use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::cli::submit::placement::Placement;
-use crate::cli::submit::word::{Word, columns, has_placeholder};
+use crate::cli::submit::word::{Word, format_columns, has_placeholder};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
@@ -36,21 +36,21 @@ impl Template {
         if payload.as_ref().is_some_and(|payload| !payload.uses_column() && !uses_column) {
             return Err(format!(
                 "the payload uses no column: add a placeholder, as in `--payload '{{column}}'`\n{}",
-                columns(names)
+                format_columns(names)
             ));
         }
         if payload.is_none() && (command.is_empty() || !uses_column) {
             return Err(format!(
                 "the command uses no column: add a placeholder, as in `--csv FILE -- ./program \
                  {{column}}`\n{}",
-                columns(names)
+                format_columns(names)
             ));
         }
         if unique.as_ref().is_some_and(|key| key.column().is_none()) {
             return Err(format!(
                 "--unique must refer to a column; otherwise all rows have the same key, and only \
                  one job runs\n{}",
-                columns(names)
+                format_columns(names)
             ));
         }
         template.reject_code(pattern.0, names, |_| false)?;
@@ -98,7 +98,7 @@ impl Template {
             .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
             .transpose()?;
         let path =
-            |text: &Option<String>| text.as_ref().map(|it| Word::path(it, names)).transpose();
+            |text: &Option<String>| text.as_ref().map(|it| Word::parse_path(it, names)).transpose();
         let (stdout, stderr) = (path(&pattern.stdout)?, path(&pattern.stderr)?);
         Ok(Self { command, payload, meta, unique, group, chdir, stdout, stderr, env, placement })
     }
@@ -136,7 +136,7 @@ impl Template {
         }
         for (at, word) in self.command.iter().enumerate() {
             let Some(name) = word.used_columns().find(|name| !is_number(name)) else { continue };
-            if let Some(program) = runs_next_word(words.get(..at).unwrap_or_default()) {
+            if let Some(program) = find_interpreter(words.get(..at).unwrap_or_default()) {
                 let example = if program == "ssh" {
                     format!(r#"bash -c 'ssh -- "$1" ./program "${{2@Q}}"' bash HOST '{{{name}}}'"#)
                 } else {
@@ -223,20 +223,24 @@ fn foreign_placeholder(command: &[String]) -> Option<&str> {
 }
 
 /// Finds a well-known program in `words` that would run the following word as code.
-fn runs_next_word(words: &[String]) -> Option<&str> {
+fn find_interpreter(words: &[String]) -> Option<&str> {
     words.iter().enumerate().find_map(|(at, word)| {
         let program = word.rsplit('/').next()?;
         let between = words.get(at + 1..)?;
         let last = between.last().map_or("", String::as_str);
         let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
             "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
-                are_flags_with(&["c", "--command"], &["o", "O", "--rcfile", "--init-file"], between)
+                is_flag_list_with(
+                    &["c", "--command"],
+                    &["o", "O", "--rcfile", "--init-file"],
+                    between,
+                )
             }
-            "python" => are_flags_with(&["c"], &["W", "X"], between),
-            "perl" => are_flags_with(&["e", "E"], &["I"], between),
-            "ruby" => are_flags_with(&["e"], &["I", "r"], between),
+            "python" => is_flag_list_with(&["c"], &["W", "X"], between),
+            "perl" => is_flag_list_with(&["e", "E"], &["I"], between),
+            "ruby" => is_flag_list_with(&["e"], &["I", "r"], between),
             "node" => {
-                are_flags_with(&["e", "p", "--eval", "--print"], &["r", "--require"], between)
+                is_flag_list_with(&["e", "p", "--eval", "--print"], &["r", "--require"], between)
             }
             "su" | "runuser" | "flock" | "script" => ends_in_flag(last, &["c", "--command"]),
             // ssh passes all words after the host to the remote shell. This does not apply to
@@ -254,13 +258,14 @@ fn runs_next_word(words: &[String]) -> Option<&str> {
 /// Returns whether `words` contains only options, including at least one flag from `wanted`. The
 /// flags in `with_value` take a value, like `o` in `-euo pipefail -c`. Both lists use single
 /// letters for short flags.
-fn are_flags_with(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
+fn is_flag_list_with(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
     let (mut words, mut is_found) = (words.iter().peekable(), false);
     while let Some(word) = words.next() {
         if !word.starts_with(['-', '+']) {
             return false;
         }
-        is_found |= wanted.iter().any(|flag| word == flag || is_short(word) && word.contains(flag));
+        is_found |=
+            wanted.iter().any(|flag| word == flag || is_short_flag(word) && word.contains(flag));
         if ends_in_flag(word, with_value) {
             words.next_if(|value| !value.starts_with('-'));
         }
@@ -270,10 +275,14 @@ fn are_flags_with(wanted: &[&str], with_value: &[&str], words: &[String]) -> boo
 
 fn ends_in_flag(word: &str, flags: &[&str]) -> bool {
     flags.iter().any(|flag| {
-        if is_short(word) { word.ends_with(flag) } else { word.starts_with("--") && word == *flag }
+        if is_short_flag(word) {
+            word.ends_with(flag)
+        } else {
+            word.starts_with("--") && word == *flag
+        }
     })
 }
 
-fn is_short(word: &str) -> bool {
+fn is_short_flag(word: &str) -> bool {
     word.starts_with(['-', '+']) && !word.starts_with("--")
 }

@@ -27,7 +27,7 @@ const COMPARED_MAX: u64 = 1000;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Describes any difference between the submitted job and the job that holds its key.
-fn difference(mine: &NewJob, holder: &JobView) -> Option<String> {
+fn describe_difference(mine: &NewJob, holder: &JobView) -> Option<String> {
     let theirs = holder.body.as_ref()?;
     if *theirs != mine.body {
         return Some(format!("{}, not yours", describe_body(theirs)));
@@ -39,7 +39,7 @@ fn difference(mine: &NewJob, holder: &JobView) -> Option<String> {
 }
 
 /// Suggests `--replace` if the job that holds the key is still pending.
-fn offer(holder: &JobView) -> &'static str {
+fn replace_hint(holder: &JobView) -> &'static str {
     let is_in_batch = holder.options.as_ref().is_some_and(|it| it.hold || it.batch.is_some());
     if holder.status == Status::Pending && !is_in_batch {
         "; use --replace to replace it"
@@ -87,9 +87,10 @@ fn key(mine: &NewJob) -> String {
 #[must_use]
 pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
     let holder = session.get_within(id, LOOKUP_TIMEOUT);
-    let mut description = match holder.as_ref().and_then(|holder| difference(mine, holder)) {
+    let mut description = match holder.as_ref().and_then(|holder| describe_difference(mine, holder))
+    {
         Some(difference) => {
-            let (key, offer) = (key(mine), holder.as_ref().map_or("", offer));
+            let (key, offer) = (key(mine), holder.as_ref().map_or("", replace_hint));
             format!(
                 "the key '{key}' belongs to job {id}, {difference}: no new job was created{offer}"
             )
@@ -117,8 +118,12 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
 pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<String> {
     let id: JobId = phrases::key_holder(refusal)?.parse().ok()?;
     let holder = session.get_within(id, LOOKUP_TIMEOUT)?;
-    let difference = difference(mine, &holder)?;
-    Some(format!("The key '{}' belongs to job {id}, {difference}{}.", key(mine), offer(&holder)))
+    let difference = describe_difference(mine, &holder)?;
+    Some(format!(
+        "The key '{}' belongs to job {id}, {difference}{}.",
+        key(mine),
+        replace_hint(&holder)
+    ))
 }
 
 /// Tracks the deduplicated lines of a batch.
@@ -155,10 +160,10 @@ impl Keys {
             self.unknown += 1;
             return None;
         };
-        let difference = difference(mine, holder)?;
+        let difference = describe_difference(mine, holder)?;
         self.differing += 1;
         (self.differing <= NAMED_MAX).then(|| {
-            let (key, offer) = (key(mine), offer(holder));
+            let (key, offer) = (key(mine), replace_hint(holder));
             format!(
                 "line {line}: the key '{key}' belongs to job {id}, {difference}: no new job was \
                  created{offer}"

@@ -54,7 +54,7 @@ impl Word {
                         "there is no column {{{name}}}\n{}\n\
                          If the header is on line N: tail -n +N FILE | raftq submit --csv - ...\n\
                          If the braces are meant for the command, write {{{{{name}}}}}.",
-                        columns(names)
+                        format_columns(names)
                     ));
                 }
             }
@@ -65,7 +65,7 @@ impl Word {
 
     /// Parses the path of an output file. Doubled braces and the placeholders that name no column
     /// are left for the worker, which fills `{id}` and `{attempt}`.
-    pub(super) fn path(text: &str, names: &[String]) -> Result<Self, String> {
+    pub(super) fn parse_path(text: &str, names: &[String]) -> Result<Self, String> {
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, after)) = rest.split_once('{') {
             let inner = after.split_once('}').filter(|_| !after.starts_with('{'));
@@ -87,7 +87,7 @@ impl Word {
         Ok(Self(pieces))
     }
 
-    /// Fills a [`Word::path`]. The braces of a cell are doubled, so that the cell stays text.
+    /// Fills a [`Word::parse_path`]. The braces of a cell are doubled, so that the cell stays text.
     pub(super) fn fill_path(&self, cells: &[&str]) -> Result<String, String> {
         self.fill_with(cells, |path, _, cell| {
             path.push_str(&cell.replace('{', "{{").replace('}', "}}"));
@@ -175,7 +175,7 @@ fn column(name: &str, names: &[String]) -> Result<Option<usize>, String> {
     }
 }
 
-pub(super) fn columns(names: &[String]) -> String {
+pub(super) fn format_columns(names: &[String]) -> String {
     let named: Vec<String> = names
         .iter()
         .filter(|name| !name.is_empty())

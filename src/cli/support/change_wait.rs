@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
-use crate::client::clock::whole_ms;
+use crate::client::clock::ceil_ms;
 use crate::client::poll_interval::PollInterval;
 use crate::types::QueueName;
 use crate::wire::message::{Reply, Request, Watch};
@@ -14,7 +14,7 @@ use crate::wire::message::{Reply, Request, Watch};
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
 /// Time for the response to a watch, in addition to its wait.
-const RESPONSE_TIME: Duration = Duration::from_millis(200);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// A watch whose events only signal that the caller should check again.
 pub(in crate::cli) struct ChangeWait {
@@ -32,11 +32,11 @@ impl ChangeWait {
 
     /// Returns when something may have changed since the previous call. The first call only
     /// establishes the position, so it returns almost immediately.
-    pub(in crate::cli) fn pause(&mut self, session: &Session, deadline: Deadline) {
+    pub(in crate::cli) fn wait_for_change(&mut self, session: &Session, deadline: Deadline) {
         let earliest = Deadline::after(Some(self.interval.next_pause()));
         let quiet = Deadline::after(Some(PAUSE_MAX / 2));
-        self.watch.wait_ms = whole_ms(deadline.left_at_most(PAUSE_MAX));
-        let options = CallOptions::timeout(deadline.left_at_most(PAUSE_MAX + RESPONSE_TIME));
+        self.watch.wait_ms = ceil_ms(deadline.left_at_most(PAUSE_MAX));
+        let options = CallOptions::timeout(deadline.left_at_most(PAUSE_MAX + RESPONSE_MARGIN));
         match session.client().call(Request::Watch(self.watch.clone()), options) {
             Ok(Reply::Watched(watched)) => {
                 if quiet.has_passed() {

@@ -16,7 +16,7 @@ use signal_hook::iterator::Signals;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 
 /// The subcommands that run jobs as child processes.
-const VERBS: [&str; 2] = ["node", "worker"];
+const SUBCOMMANDS: [&str; 2] = ["node", "worker"];
 
 /// The signals to forward. The kernel drops a signal if process 1 has no handler for it.
 const FORWARDED_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
@@ -26,7 +26,7 @@ pub(in crate::cli) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// Runs the program again as a child and returns its exit code. Returns `None` if no init is
 /// needed.
-pub(in crate::cli) fn run_if_first(
+pub(in crate::cli) fn run_if_pid_1(
     args: &[OsString],
     grammar: fn() -> clap::Command,
 ) -> Option<ExitCode> {
@@ -46,7 +46,7 @@ pub(in crate::cli) fn run_if_first(
 /// `--join`.
 fn runs_commands(args: &[OsString], grammar: clap::Command) -> bool {
     let matches = grammar.ignore_errors(true).try_get_matches_from(args);
-    matches.is_ok_and(|it| it.subcommand_name().is_some_and(|verb| VERBS.contains(&verb)))
+    matches.is_ok_and(|it| it.subcommand_name().is_some_and(|verb| SUBCOMMANDS.contains(&verb)))
 }
 
 /// Starts the child and waits for it. When this process exits, the kernel kills the rest of the

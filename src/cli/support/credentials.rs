@@ -17,7 +17,7 @@ pub const OWN: &str = credentials::CERTIFICATE_FILE;
 
 /// Returns the path of a file in the user's settings directory.
 pub fn setting(name: &str) -> Option<PathBuf> {
-    credentials::setting(name)
+    credentials::settings_path(name)
 }
 
 /// Returns a client builder with the credentials, which are reloaded when their files change.

@@ -45,7 +45,7 @@ impl Exit {
 
     /// Ranks the exit codes, so that one code can summarize several jobs. Unknown outcomes rank
     /// highest, followed by rejected or unsent requests. Job statuses rank lowest.
-    fn weight(self) -> u8 {
+    fn severity(self) -> u8 {
         match self {
             Self::Ok => 0,
             Self::JobFailed => 1,
@@ -65,7 +65,7 @@ impl Exit {
 /// Returns the more important code, in the order 6, 7, 4, 2, 3, 1, 5, 8.
 #[must_use]
 pub fn worse(one: Exit, other: Exit) -> Exit {
-    if other.weight() > one.weight() { other } else { one }
+    if other.severity() > one.severity() { other } else { one }
 }
 
 /// A subcommand's error: the exit code and the message for the user.
@@ -99,7 +99,7 @@ impl Failure {
     }
 
     /// Creates a failure that concerns the file or directory at `path`.
-    pub(crate) fn at(path: &Path, why: impl fmt::Display) -> Self {
+    pub(crate) fn at_path(path: &Path, why: impl fmt::Display) -> Self {
         Self::other(format!("{}: {why}", path.display()))
     }
 

@@ -19,7 +19,7 @@ use crate::wire::message::Filter;
 const LINES_MAX: u64 = 10_000_000;
 
 /// Maximum number of partial ids per command, because the cluster scans all its jobs for each one.
-const PARTS_MAX: usize = 100;
+const PARTIAL_IDS_MAX: usize = 100;
 
 /// Maximum matches shown for an ambiguous partial id.
 const SHOWN_MAX: usize = 10;
@@ -28,33 +28,33 @@ const SHOWN_MAX: usize = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Purpose {
     /// A read. Any partial id that matches one job is accepted.
-    Look(ReadArgs),
+    Read(ReadArgs),
     /// A change or a dependency. See [`IdPart::surely_means`].
     Change,
 }
 
 /// Resolves one job argument, using the default read options.
-pub(in crate::cli) fn to_see(named: &Named, session: &Session) -> Result<JobId, Failure> {
-    one(named, Purpose::Look(ReadArgs::default()), session)
+pub(in crate::cli) fn resolve_for_read(named: &Named, session: &Session) -> Result<JobId, Failure> {
+    resolve_one(named, Purpose::Read(ReadArgs::default()), session)
 }
 
-pub(in crate::cli) fn one(
+pub(in crate::cli) fn resolve_one(
     named: &Named,
     purpose: Purpose,
     session: &Session,
 ) -> Result<JobId, Failure> {
-    match all(std::slice::from_ref(named), purpose, session)?.as_slice() {
+    match resolve_all(std::slice::from_ref(named), purpose, session)?.as_slice() {
         [id] => Ok(*id),
         ids => Err(Failure::usage(format!("expected one job, but {} were given", ids.len()))),
     }
 }
 
-pub(in crate::cli) fn all(
+pub(in crate::cli) fn resolve_all(
     named: &[Named],
     purpose: Purpose,
     session: &Session,
 ) -> Result<Vec<JobId>, Failure> {
-    let mut found = Found { ids: Vec::new(), parts: 0, purpose, session };
+    let mut found = Resolver { ids: Vec::new(), partial_ids: 0, purpose, session };
     named.iter().try_for_each(|named| found.add(named))?;
     if found.ids.is_empty() {
         narrate("raftq: the list of ids is empty");
@@ -62,24 +62,24 @@ pub(in crate::cli) fn all(
     Ok(found.ids)
 }
 
-struct Found<'a> {
+struct Resolver<'a> {
     ids: Vec<JobId>,
-    parts: usize,
+    partial_ids: usize,
     purpose: Purpose,
     session: &'a Session,
 }
 
-impl Found<'_> {
+impl Resolver<'_> {
     fn add(&mut self, named: &Named) -> Result<(), Failure> {
         match named {
             Named::Whole(ids) => self.ids.extend(ids),
-            Named::Part(_) if self.parts == PARTS_MAX => {
+            Named::Part(_) if self.partial_ids == PARTIAL_IDS_MAX => {
                 return Err(Failure::usage(format!(
-                    "more than {PARTS_MAX} partial ids: give full ids, as list prints them"
+                    "more than {PARTIAL_IDS_MAX} partial ids: give full ids, as list prints them"
                 )));
             }
             Named::Part(part) => {
-                self.parts += 1;
+                self.partial_ids += 1;
                 self.ids.push(look_up(*part, self.purpose, self.session)?);
             }
             Named::Stdin => self.read(io::stdin().lock(), "stdin")?,
@@ -100,7 +100,7 @@ impl Found<'_> {
             let wrong = |why: String| {
                 Failure::usage(format!("line {number} of {name}: {why}; nothing was done"))
             };
-            let Some(line) = text.line().map_err(wrong)? else { return Ok(()) };
+            let Some(line) = text.read_line().map_err(wrong)? else { return Ok(()) };
             if number > LINES_MAX {
                 return Err(wrong("too many lines: split the list".into()));
             }
@@ -113,10 +113,10 @@ impl Found<'_> {
 
 fn look_up(part: IdPart, purpose: Purpose, session: &Session) -> Result<JobId, Failure> {
     let reads = match purpose {
-        Purpose::Look(reads) => reads,
+        Purpose::Read(reads) => reads,
         Purpose::Change => ReadArgs::default(),
     };
-    let jobs = fitting(part, reads, session).map_err(|failure| {
+    let jobs = matching_jobs(part, reads, session).map_err(|failure| {
         failure.hint(format!("Resolving {part} requires listing all jobs; a full id does not."))
     })?;
     let why = match jobs.as_slice() {
@@ -135,13 +135,22 @@ fn look_up(part: IdPart, purpose: Purpose, session: &Session) -> Result<JobId, F
         "{part} {why}; nothing was done. Give the full id, or its last 8 digits:"
     ));
     let row = |job: &JobView| {
-        plain(&format!("{}  {}  {}", job.id, job.status.as_str(), ListStyle::Program.job(job)))
+        plain(&format!(
+            "{}  {}  {}",
+            job.id,
+            job.status.as_str(),
+            ListStyle::Program.format_job(job)
+        ))
     };
     Err(jobs.iter().take(SHOWN_MAX).map(row).fold(failure, Failure::hint))
 }
 
 /// Lists the jobs that match a partial id. Stops once there are too many matches to show.
-fn fitting(part: IdPart, reads: ReadArgs, session: &Session) -> Result<Vec<JobView>, Failure> {
+fn matching_jobs(
+    part: IdPart,
+    reads: ReadArgs,
+    session: &Session,
+) -> Result<Vec<JobView>, Failure> {
     let mut filter =
         Filter { id_part: Some(part.to_string()), previews: true, ..Filter::default() };
     let mut jobs = Vec::new();

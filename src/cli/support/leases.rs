@@ -28,7 +28,7 @@ pub(in crate::cli) fn detached_from(job: JobId, session: &Session) -> Option<Wor
 }
 
 /// Returns the cluster's default lease.
-pub(in crate::cli) fn default(session: &Session) -> Result<Lease, Failure> {
+pub(in crate::cli) fn default_lease(session: &Session) -> Result<Lease, Failure> {
     // Naming a job keeps the response small.
     let read = Request::ListLeases { job: Some(JobId::default()), worker: None };
     let Some(Reply::Leases { default, .. }) = session.read_if_supported(read, None)? else {

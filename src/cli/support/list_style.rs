@@ -8,7 +8,7 @@ use crate::jobs::job::JobView;
 use crate::types::Millis;
 
 /// Approximate width of the columns before the command.
-const BEFORE_CHARS: usize = 98;
+const LEADING_COLUMNS_CHARS: usize = 98;
 
 /// Minimum characters of a command shown on a narrow terminal.
 const JOB_CHARS_MIN: usize = 30;
@@ -23,7 +23,7 @@ pub(in crate::cli) enum ListStyle {
 }
 
 impl ListStyle {
-    pub(in crate::cli) fn of_stdout() -> Self {
+    pub(in crate::cli) fn for_stdout() -> Self {
         if !stdout().is_terminal() {
             return Self::Program;
         }
@@ -32,7 +32,7 @@ impl ListStyle {
         Self::Person { now: clock::wall(), columns }
     }
 
-    pub(in crate::cli) fn time(self, at: Millis) -> String {
+    pub(in crate::cli) fn format_time(self, at: Millis) -> String {
         let Self::Person { now, .. } = self else { return moment(at) };
         match now.since(at) / 1000 {
             seconds @ ..120 => format!("{seconds} s ago"),
@@ -43,12 +43,12 @@ impl ListStyle {
     }
 
     /// Formats a job's task, if it has one, and its preview on one line.
-    pub(in crate::cli) fn job(self, job: &JobView) -> String {
+    pub(in crate::cli) fn format_job(self, job: &JobView) -> String {
         let task = job.options.as_ref().and_then(|options| options.meta.get("task"));
         let parts = task.into_iter().chain(job.preview.as_deref()).filter(|it| !it.is_empty());
         let text = parts.collect::<Vec<_>>().join(" ").replace(['\n', '\t'], " ");
         let Self::Person { columns, .. } = self else { return text };
-        let room = columns.saturating_sub(BEFORE_CHARS).max(JOB_CHARS_MIN);
+        let room = columns.saturating_sub(LEADING_COLUMNS_CHARS).max(JOB_CHARS_MIN);
         if text.chars().count() <= room {
             return text;
         }

@@ -98,7 +98,7 @@ pub enum Column {
 }
 
 impl Column {
-    fn head(self) -> &'static str {
+    fn heading(self) -> &'static str {
         match self {
             Self::Left(head) | Self::Right(head) => head,
         }
@@ -135,10 +135,11 @@ impl Table {
             .map(|(at, column)| {
                 let cells =
                     rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count());
-                cells.chain([column.head().len()]).max().unwrap_or_default()
+                cells.chain([column.heading().len()]).max().unwrap_or_default()
             })
             .collect();
-        let heads: Vec<String> = self.columns.iter().map(|column| column.head().into()).collect();
+        let heads: Vec<String> =
+            self.columns.iter().map(|column| column.heading().into()).collect();
         [&heads].into_iter().chain(&rows).map(|row| self.render(row, &widths)).collect()
     }
 

@@ -12,15 +12,19 @@ use crate::wire::message::Request;
 use crate::worker::proc::{ENV_FENCE, ENV_JOB_ID};
 
 /// Time limit for noting a wait.
-const NOTE_TIME: Duration = Duration::from_secs(1);
+const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the attempt from the environment. `subcommand` is used in the error.
 pub(in crate::cli) fn own_attempt(subcommand: &str) -> Result<(JobId, Fence), Failure> {
-    let job = variable(ENV_JOB_ID, subcommand, |text| text.parse().ok())?;
-    Ok((job, variable(ENV_FENCE, subcommand, |text| text.parse().ok().map(Fence))?))
+    let job = parse_env_var(ENV_JOB_ID, subcommand, |text| text.parse().ok())?;
+    Ok((job, parse_env_var(ENV_FENCE, subcommand, |text| text.parse().ok().map(Fence))?))
 }
 
-fn variable<T>(name: &str, subcommand: &str, parse: fn(&str) -> Option<T>) -> Result<T, Failure> {
+fn parse_env_var<T>(
+    name: &str,
+    subcommand: &str,
+    parse: fn(&str) -> Option<T>,
+) -> Result<T, Failure> {
     let text = std::env::var(name).map_err(|_unset| {
         Failure::usage(format!(
             "{name} is not set: raftq {subcommand} is for commands that run as a job"
@@ -30,10 +34,10 @@ fn variable<T>(name: &str, subcommand: &str, parse: fn(&str) -> Option<T>) -> Re
 }
 
 /// Leaves a note that decides what happens after this attempt, and waits out an outage.
-pub(in crate::cli) fn note_next_step(note: AttemptNote, session: &Session) -> Result<(), Failure> {
+pub(in crate::cli) fn set_next_step(note: AttemptNote, session: &Session) -> Result<(), Failure> {
     let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
     let send = || session.client().call(Request::NoteAttempt(note), options.clone());
-    session.told(session.until_decided(send), Effect::Writes).map(drop)
+    session.told(session.retry_until_definite(send), Effect::Writes).map(drop)
 }
 
 /// Tells the cluster when this attempt holds its slot while waiting for a pending job, so that
@@ -51,7 +55,7 @@ impl WaitNotes {
 
     /// Returns the note to send after a poll, if any. An earlier note stays valid while its job is
     /// unfinished.
-    pub(super) fn after_poll<'a>(
+    pub(super) fn note_after_poll<'a>(
         &self,
         jobs: impl Iterator<Item = &'a JobView> + Clone,
     ) -> Option<AttemptNote> {
@@ -65,7 +69,7 @@ impl WaitNotes {
     }
 
     pub(super) fn send(&mut self, note: AttemptNote, session: &Session) {
-        match (session.note_attempt(note, Some(NOTE_TIME)), note.note) {
+        match (session.send_attempt_note(note, Some(NOTE_TIMEOUT)), note.note) {
             (Ok(()), Note::Awaits(id)) => self.noted = Some(id),
             (Err(failure), _) if matches!(failure.exit, Exit::Unknown | Exit::Unreachable) => {}
             _ => self.attempt = None,

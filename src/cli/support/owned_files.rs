@@ -19,7 +19,7 @@ pub(in crate::cli) enum Readers {
 }
 
 /// Gives a new file or directory the owner of its parent.
-fn hand_over(new: &Path, within: &Path) -> io::Result<()> {
+fn inherit_owner(new: &Path, within: &Path) -> io::Result<()> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -35,8 +35,8 @@ pub(in crate::cli) fn make_dir(dir: &Path) -> Result<(), Failure> {
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
     above.map_or(Ok(()), make_dir)?;
     let made = fs::DirBuilder::new().mode(0o700).create(dir);
-    let made = made.and_then(|()| hand_over(dir, above.unwrap_or(Path::new("."))));
-    made.map_err(|error| Failure::at(dir, error))
+    let made = made.and_then(|()| inherit_owner(dir, above.unwrap_or(Path::new("."))));
+    made.map_err(|error| Failure::at_path(dir, error))
 }
 
 /// Writes files into a directory. All files are synced before any file is renamed into place.
@@ -46,12 +46,12 @@ pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, Readers)]) -> Resu
         let mut new = OsString::from(name);
         new.push(".new");
         let new = dir.join(new);
-        write_one(&new, text, *readers, dir).map_err(|error| Failure::at(&new, error))?;
+        write_one(&new, text, *readers, dir).map_err(|error| Failure::at_path(&new, error))?;
         ready.push((new, dir.join(name)));
     }
-    ready
-        .iter()
-        .try_for_each(|(new, path)| fs::rename(new, path).map_err(|error| Failure::at(path, error)))
+    ready.iter().try_for_each(|(new, path)| {
+        fs::rename(new, path).map_err(|error| Failure::at_path(path, error))
+    })
 }
 
 fn write_one(new: &Path, text: &str, readers: Readers, dir: &Path) -> io::Result<()> {
@@ -64,5 +64,5 @@ fn write_one(new: &Path, text: &str, readers: Readers, dir: &Path) -> io::Result
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    hand_over(new, dir)
+    inherit_owner(new, dir)
 }

@@ -8,13 +8,13 @@ use crate::clock;
 use crate::format::display::plain;
 
 /// Minimum interval between lines if stderr is not a terminal.
-const PAUSE: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum interval between redraws of a count.
-const REDRAW: Duration = Duration::from_millis(200);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Moves to the start of the line and clears it.
-const EMPTY_LINE: &str = "\r\u{1b}[K";
+const CLEAR_LINE: &str = "\r\u{1b}[K";
 
 /// A progress line, cleared on drop.
 #[derive(Debug)]
@@ -34,14 +34,15 @@ impl Progress {
     pub fn show(&mut self, text: &str) {
         let now = clock::monotonic();
         if let Some((last_shown, at)) = &self.last_shown
-            && (last_shown == text || (!self.is_terminal && now.saturating_sub(*at) < PAUSE))
+            && (last_shown == text
+                || (!self.is_terminal && now.saturating_sub(*at) < LINE_INTERVAL))
         {
             return;
         }
         if self.is_terminal {
             let (mut stderr, text) = (io::stderr().lock(), plain(text));
             // A closed stderr is no reason to stop.
-            write!(stderr, "{EMPTY_LINE}raftq: {text}").and_then(|()| stderr.flush()).ok();
+            write!(stderr, "{CLEAR_LINE}raftq: {text}").and_then(|()| stderr.flush()).ok();
         } else {
             narrate(&format!("raftq: {text}"));
         }
@@ -57,7 +58,7 @@ impl Progress {
     /// Clears the line until it is shown again.
     pub fn clear(&mut self) {
         if self.is_terminal && self.last_shown.take().is_some() {
-            write!(io::stderr().lock(), "{EMPTY_LINE}").ok();
+            write!(io::stderr().lock(), "{CLEAR_LINE}").ok();
         }
     }
 }
@@ -73,10 +74,10 @@ impl Drop for Progress {
 pub struct Count {
     line: Progress,
     total: u64,
-    began: Duration,
-    shown: Option<Duration>,
+    started_at: Duration,
+    shown_at: Option<Duration>,
     /// Whether the final count stays visible.
-    stays: bool,
+    stays_visible: bool,
 }
 
 impl Count {
@@ -88,18 +89,23 @@ impl Count {
         is_wanted.then(|| Self {
             line: Progress::default(),
             total,
-            began: clock::monotonic(),
-            shown: None,
-            stays: is_asked,
+            started_at: clock::monotonic(),
+            shown_at: None,
+            stays_visible: is_asked,
         })
     }
 
     pub fn show(&mut self, sent: u64, refused: u64) {
         let now = clock::monotonic();
-        let is_due = self.shown.is_none_or(|shown| now.saturating_sub(shown) >= REDRAW);
+        let is_due = self.shown_at.is_none_or(|shown| now.saturating_sub(shown) >= REDRAW_INTERVAL);
         if is_due {
-            self.line.show(&format_sent(sent, refused, self.total, now.saturating_sub(self.began)));
-            self.shown = Some(now);
+            self.line.show(&format_sent(
+                sent,
+                refused,
+                self.total,
+                now.saturating_sub(self.started_at),
+            ));
+            self.shown_at = Some(now);
         }
     }
 
@@ -118,8 +124,8 @@ impl Count {
     /// Clears the line, and prints the final count if progress was requested.
     pub fn end(mut self, sent: u64, refused: u64) {
         self.clear();
-        if self.stays {
-            let took = clock::monotonic().saturating_sub(self.began);
+        if self.stays_visible {
+            let took = clock::monotonic().saturating_sub(self.started_at);
             self.line.remark(&format_sent(sent, refused, self.total, took));
         }
     }
@@ -133,7 +139,7 @@ fn format_sent(sent: u64, refused: u64, total: u64, took: Duration) -> String {
     if refused > 0 {
         words.push_str(&format!(", {refused} refused"));
     }
-    if sent > 0 && took >= REDRAW {
+    if sent > 0 && took >= REDRAW_INTERVAL {
         words.push_str(&format!(", {per_s} a second"));
         let left = total.saturating_sub(sent);
         if left > 0 && per_s > 0 {

@@ -11,7 +11,7 @@ use crate::cli::support::session::Session;
 use crate::format::number::Number;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::Retain;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::types::QueueName;
 use crate::wire::message::{Reply, Request};
 
@@ -87,7 +87,9 @@ impl fmt::Display for Purge {
         ];
         let shown = all.into_iter().filter(|(jobs, _)| *jobs > 0 || self.more);
         let parts: Vec<String> = shown
-            .map(|(jobs, status)| count(jobs, &format!("{status} job"), &format!("{status} jobs")))
+            .map(|(jobs, status)| {
+                format_count(jobs, &format!("{status} job"), &format!("{status} jobs"))
+            })
             .collect();
         write!(f, "{}{}", if self.more { "at least " } else { "" }, parts.join(" and "))
     }

@@ -6,7 +6,7 @@ use crate::types::QueueName;
 use crate::wire::message::{QueueChanged, QueueView};
 
 /// Adds advice to a change whose outcome is unknown.
-pub(in crate::cli) fn again(failure: Failure, session: &Session) -> Failure {
+pub(in crate::cli) fn with_retry_advice(failure: Failure, session: &Session) -> Failure {
     if failure.exit != Exit::Unknown {
         return failure;
     }

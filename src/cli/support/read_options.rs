@@ -91,26 +91,26 @@ impl ReadArgs {
         }
     }
 
-    fn ask(&self, read: Request, session: &Session) -> Result<Reply, Failure> {
+    fn send_read(&self, read: Request, session: &Session) -> Result<Reply, Failure> {
         let (reply, index) = session.read(read, self.consistency())?;
         self.tell(Seen { first: index, last: index });
         Ok(reply)
     }
 
     pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
-        let reply = self.ask(Request::GetJob { id }, session)?;
+        let reply = self.send_read(Request::GetJob { id }, session)?;
         if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply(&reply)) }
     }
 
     /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a job")]
-    pub(in crate::cli) fn record(
+    pub(in crate::cli) fn fetch_record(
         &self,
         id: JobId,
         checkpoints: bool,
         session: &Session,
     ) -> Result<JobRecord, Failure> {
-        match self.ask(Request::GetJobRecord { id, checkpoints }, session)? {
+        match self.send_read(Request::GetJobRecord { id, checkpoints }, session)? {
             Reply::JobRecord(record) => Ok(*record),
             Reply::Job(job) => Ok(self.record_from_old_node(*job, checkpoints, session)),
             other => Err(unexpected_reply(&other)),
@@ -122,7 +122,7 @@ impl ReadArgs {
         id: JobId,
         session: &Session,
     ) -> Result<DetailedExplanation, Failure> {
-        let (reply, index) = session.read_in_detail(Request::WhyJob { id }, self.consistency())?;
+        let (reply, index) = session.read_detailed(Request::WhyJob { id }, self.consistency())?;
         self.tell(Seen { first: index, last: index });
         if let Reply::ExplainedInDetail(why) = reply {
             Ok(*why)
@@ -132,7 +132,7 @@ impl ReadArgs {
     }
 
     pub fn workers(&self, session: &Session) -> Result<Vec<WorkerView>, Failure> {
-        let reply = self.ask(Request::ListWorkers, session)?;
+        let reply = self.send_read(Request::ListWorkers, session)?;
         if let Reply::Workers(workers) = reply {
             Ok(workers)
         } else {
@@ -150,20 +150,20 @@ impl ReadArgs {
     }
 
     /// Fetches up to `limit` of a queue's busiest groups.
-    pub(in crate::cli) fn groups(
+    pub(in crate::cli) fn fetch_groups(
         &self,
         queue: &QueueName,
         limit: u32,
         session: &Session,
     ) -> Result<QueueGroups, Failure> {
         let reply =
-            self.ask(Request::ListGroups { queues: vec![queue.clone()], limit }, session)?;
+            self.send_read(Request::ListGroups { queues: vec![queue.clone()], limit }, session)?;
         let groups = if let Reply::Groups(queues) = &reply { queues.first() } else { None };
         groups.cloned().ok_or_else(|| unexpected_reply(&reply))
     }
 
     /// Fetches each queue's rules for groups, in order.
-    pub(in crate::cli) fn group_rules(
+    pub(in crate::cli) fn fetch_group_rules(
         &self,
         queues: &[QueueView],
         session: &Session,

@@ -11,7 +11,7 @@ use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
 
 /// Returns the resources of the live workers that have any.
-pub(in crate::cli) fn of_workers(
+pub(in crate::cli) fn worker_resources(
     session: &Session,
 ) -> Result<BTreeMap<WorkerId, WorkerResources>, Failure> {
     let read = are_supported(session).then_some(Request::ListResources { worker: None });

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, narrate};
 use crate::cli::support::own_attempt::WaitNotes;
-use crate::cli::support::session::{REQUEST_TIME, Session, each};
+use crate::cli::support::session::{REQUEST_TIME, Session, convert_item_result};
 use crate::client::moment::Moment;
-use crate::client::wait::{Poll, Waiting};
+use crate::client::wait::{Poll, WaitSet};
 use crate::jobs::job::JobView;
 use crate::types::JobId;
 use crate::wire::message::Code;
@@ -31,7 +31,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// A request with a shorter timeout can fail even on a healthy cluster, so its failure is not
 /// reported.
-const OUTAGE_REPORTED: Duration = Duration::from_millis(500);
+const OUTAGE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A job's id, with its state or the reason why the state is unavailable.
 type Collected = (JobId, Result<JobView, Failure>);
@@ -47,13 +47,13 @@ struct Shared {
 }
 
 struct State {
-    waiting: Waiting,
-    end: Option<End>,
+    waiting: WaitSet,
+    end: Option<StopReason>,
 }
 
 /// Why collecting has stopped.
 #[derive(Clone)]
-enum End {
+enum StopReason {
     /// The deadline has passed. Jobs with no known state are reported with this failure.
     Deadline(Failure),
     Failed(Failure),
@@ -65,13 +65,13 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.lock());
         self.changed.notify_all();
     }
 
     /// Blocks until `take` returns something.
-    fn take<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
+    fn wait_for<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
         let mut state = self.lock();
         loop {
             if let Some(taken) = take(&mut state) {
@@ -91,79 +91,79 @@ impl Collector {
         is_complete: bool,
         deadline: Deadline,
     ) -> Self {
-        let mut waiting = Waiting::new(HELD_BYTES_MAX);
+        let mut waiting = WaitSet::new(HELD_BYTES_MAX);
         ids.iter().for_each(|id| waiting.push(*id));
         if is_complete {
-            waiting.complete();
+            waiting.finish_adding();
         }
         let state = Mutex::new(State { waiting, end: None });
         let shared = Arc::new(Shared { state, changed: Condvar::new() });
-        let (session, for_thread) = (session.share(), Arc::clone(&shared));
+        let (session, for_thread) = (session.clone_for_thread(), Arc::clone(&shared));
         // The thread is not joined, because it may be in a long poll when the program exits.
         let thread = std::thread::Builder::new().name("collector".into()).spawn(move || {
             let end = collect(&for_thread, &session, deadline);
-            for_thread.change(|state| state.end = Some(end));
+            for_thread.update(|state| state.end = Some(end));
         });
         if let Err(error) = thread {
             let failure = Failure::other(format!("cannot start a thread: {error}"));
-            shared.change(|state| state.end = Some(End::Failed(failure)));
+            shared.update(|state| state.end = Some(StopReason::Failed(failure)));
         }
         Self { shared }
     }
 
     /// Adds jobs after the earlier ones.
     pub(in crate::cli) fn add(&self, ids: &[JobId]) {
-        self.shared.change(|state| ids.iter().for_each(|id| state.waiting.push(*id)));
+        self.shared.update(|state| ids.iter().for_each(|id| state.waiting.push(*id)));
     }
 
     /// Declares that all jobs have been added.
-    pub(in crate::cli) fn complete(&self) {
-        self.shared.change(|state| state.waiting.complete());
+    pub(in crate::cli) fn finish_adding(&self) {
+        self.shared.update(|state| state.waiting.finish_adding());
     }
 
     /// Returns the next job once it has finished. After the deadline, returns the job's last known
     /// state. Returns `None` after the last job.
     pub(in crate::cli) fn next(&self) -> Result<Option<Collected>, Failure> {
-        let next = self.shared.take(|State { waiting, end }| {
+        let next = self.shared.wait_for(|State { waiting, end }| {
             let next = waiting.pop_final();
             if next.is_some() || waiting.is_drained() {
                 return Some(Ok(next));
             }
             Some(match end.clone()? {
-                End::Deadline(failure) => match waiting.pop_latest() {
+                StopReason::Deadline(failure) => match waiting.pop_latest() {
                     Some((_, Err(refusal))) if refusal.code == Code::ResourceExhausted => {
                         Err(failure)
                     }
                     latest => latest.map(Some).ok_or(failure),
                 },
-                End::Failed(failure) => Err(failure),
-                End::Dropped => Ok(None),
+                StopReason::Failed(failure) => Err(failure),
+                StopReason::Dropped => Ok(None),
             })
         })?;
-        Ok(next.map(|(id, result)| (id, each(result, Effect::Reads))))
+        Ok(next.map(|(id, result)| (id, convert_item_result(result, Effect::Reads))))
     }
 }
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        self.shared.change(|state| state.end = Some(End::Dropped));
+        self.shared.update(|state| state.end = Some(StopReason::Dropped));
     }
 }
 
 /// Polls until the deadline. Once the cluster has responded, an outage does not end the wait.
-fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> End {
+fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason {
     let mut outage = None;
     let mut was_reported = false;
     let mut notes = WaitNotes::new();
     loop {
-        let poll = shared.take(|state| match state.end {
+        let poll = shared.wait_for(|state| match state.end {
             Some(_) => Some(None),
             None => state.waiting.next_poll(Moment::now()).map(Some),
         });
-        let Some(poll) = poll else { return End::Dropped };
+        let Some(poll) = poll else { return StopReason::Dropped };
         if deadline.has_passed() {
             let late = || Failure::new(Exit::Unknown, "timed out");
-            return End::Deadline(outage.unwrap_or_else(late));
+            return StopReason::Deadline(outage.unwrap_or_else(late));
         }
         let (sent, wait) = (Moment::now(), wait_time(&poll, deadline));
         let limit = deadline.left_at_most(wait + REQUEST_TIME);
@@ -171,20 +171,20 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> End {
         match session.poll_jobs(&poll.ids, wait, limit) {
             Ok(results) => {
                 outage = None;
-                let note = notes.after_poll(results.iter().flatten());
-                shared.change(|state| {
+                let note = notes.note_after_poll(results.iter().flatten());
+                shared.update(|state| {
                     state.waiting.record(&poll, results, sent);
                     not_before = state.waiting.not_before();
                 });
                 note.into_iter().for_each(|note| notes.send(note, session));
             }
             Err(failure) if failure.exit == Exit::Unreachable && session.was_answered() => {
-                if limit >= OUTAGE_REPORTED && !std::mem::replace(&mut was_reported, true) {
+                if limit >= OUTAGE_TIMEOUT_MIN && !std::mem::replace(&mut was_reported, true) {
                     narrate(&format!("raftq: {}; still waiting", failure.message));
                 }
                 outage = Some(failure);
             }
-            Err(failure) => return End::Failed(failure),
+            Err(failure) => return StopReason::Failed(failure),
         }
         std::thread::sleep(deadline.left_at_most(not_before.since(Moment::now())));
     }

@@ -15,18 +15,18 @@ pub const LINE_BYTES_MAX: usize = 6 * BODY_BYTES_MAX + (64 << 10);
 const UTF16_BYTES_MAX: u64 = 256 << 20;
 
 /// Bytes per read.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A text stream that converts all line endings to LF. Errors are messages for the user.
 pub(in crate::cli) struct TextStream<R> {
     source: BufReader<R>,
-    piece: Vec<u8>,
-    /// Bytes of `piece` already consumed.
-    taken: usize,
+    chunk: Vec<u8>,
+    /// Bytes of `chunk` already consumed.
+    consumed: usize,
     line_number: u64,
     has_begun: bool,
     has_ended: bool,
-    is_broken: bool,
+    has_io_error: bool,
     /// The last byte was a CR, so a following LF belongs to the same line ending.
     is_after_cr: bool,
 }
@@ -34,13 +34,13 @@ pub(in crate::cli) struct TextStream<R> {
 impl<R: Read> TextStream<R> {
     pub(in crate::cli) fn new(source: R) -> Self {
         Self {
-            source: BufReader::with_capacity(PIECE_BYTES, source),
-            piece: Vec::new(),
-            taken: 0,
+            source: BufReader::with_capacity(CHUNK_BYTES, source),
+            chunk: Vec::new(),
+            consumed: 0,
             line_number: 1,
             has_begun: false,
             has_ended: false,
-            is_broken: false,
+            has_io_error: false,
             is_after_cr: false,
         }
     }
@@ -51,10 +51,10 @@ impl<R: Read> TextStream<R> {
     }
 
     pub(in crate::cli) fn peek(&mut self) -> Result<Option<u8>, String> {
-        while self.taken == self.piece.len() && !self.has_ended {
+        while self.consumed == self.chunk.len() && !self.has_ended {
             self.fill()?;
         }
-        Ok(self.piece.get(self.taken).copied())
+        Ok(self.chunk.get(self.consumed).copied())
     }
 
     /// Consumes bytes until `is_last` returns true or the input ends. The matching byte is
@@ -65,15 +65,15 @@ impl<R: Read> TextStream<R> {
         mut is_last: impl FnMut(u8) -> bool,
     ) -> Result<(), String> {
         while self.peek()?.is_some() {
-            let rest = self.piece.get(self.taken..).unwrap_or_default();
+            let rest = self.chunk.get(self.consumed..).unwrap_or_default();
             let last = rest.iter().position(|byte| {
                 self.line_number += u64::from(*byte == b'\n');
                 is_last(*byte)
             });
             let part = last.and_then(|last| rest.get(..=last)).unwrap_or(rest);
             into.extend_from_slice(part);
-            self.taken += part.len();
-            bounded(into.len())?;
+            self.consumed += part.len();
+            check_length(into.len())?;
             if last.is_some() {
                 break;
             }
@@ -82,41 +82,41 @@ impl<R: Read> TextStream<R> {
     }
 
     /// Returns the next line without its line ending.
-    pub(in crate::cli) fn line(&mut self) -> Result<Option<String>, String> {
+    pub(in crate::cli) fn read_line(&mut self) -> Result<Option<String>, String> {
         let mut bytes = Vec::new();
         self.take_until(&mut bytes, |byte| matches!(byte, b'\n' | 0))?;
-        let line = text(&bytes)?.trim_start_matches('\u{feff}').trim_end_matches('\n');
+        let line = validate_text(&bytes)?.trim_start_matches('\u{feff}').trim_end_matches('\n');
         Ok((!bytes.is_empty()).then(|| line.to_owned()))
     }
 
     /// Returns whether an I/O error occurred, as opposed to invalid text.
-    pub(in crate::cli) fn is_broken(&self) -> bool {
-        self.is_broken
+    pub(in crate::cli) fn has_io_error(&self) -> bool {
+        self.has_io_error
     }
 
-    fn broken(&mut self, error: &io::Error) -> String {
-        self.is_broken = true;
+    fn record_io_error(&mut self, error: &io::Error) -> String {
+        self.has_io_error = true;
         format!("cannot read it: {error}")
     }
 
     fn fill(&mut self) -> Result<(), String> {
-        self.taken = 0;
+        self.consumed = 0;
         if std::mem::replace(&mut self.has_begun, true) {
-            self.piece.clear();
+            self.chunk.clear();
             match self.source.fill_buf() {
                 Ok(bytes) => {
-                    self.piece.extend_from_slice(bytes);
-                    self.source.consume(self.piece.len());
-                    self.has_ended = self.piece.is_empty();
+                    self.chunk.extend_from_slice(bytes);
+                    self.source.consume(self.chunk.len());
+                    self.has_ended = self.chunk.is_empty();
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.broken(&error)),
+                Err(error) => return Err(self.record_io_error(&error)),
             }
         } else {
-            self.begin()?;
+            self.detect_encoding()?;
         }
-        if self.is_after_cr || self.piece.contains(&b'\r') {
-            self.piece.retain_mut(|byte| {
+        if self.is_after_cr || self.chunk.contains(&b'\r') {
+            self.chunk.retain_mut(|byte| {
                 let is_second_half =
                     std::mem::replace(&mut self.is_after_cr, *byte == b'\r') && *byte == b'\n';
                 if self.is_after_cr {
@@ -129,9 +129,9 @@ impl<R: Read> TextStream<R> {
     }
 
     /// Detects the encoding from the first bytes.
-    fn begin(&mut self) -> Result<(), String> {
+    fn detect_encoding(&mut self) -> Result<(), String> {
         self.read_more(4)?;
-        match self.piece.as_slice() {
+        match self.chunk.as_slice() {
             b"PK\x03\x04" | b"\xd0\xcf\x11\xe0" => {
                 return Err(
                     "this is a workbook or an archive: save the sheet as \"CSV UTF-8\"".into()
@@ -150,24 +150,24 @@ impl<R: Read> TextStream<R> {
             start if start.contains(&0) => {}
             _ => return Ok(()),
         }
-        self.piece = text_encoding::decode(&self.piece)?.into_bytes();
+        self.chunk = text_encoding::decode(&self.chunk)?.into_bytes();
         Ok(())
     }
 
     fn read_more(&mut self, bytes_max: u64) -> Result<(), String> {
-        let read = self.source.by_ref().take(bytes_max).read_to_end(&mut self.piece);
-        self.has_ended = (read.map_err(|error| self.broken(&error))? as u64) < bytes_max;
+        let read = self.source.by_ref().take(bytes_max).read_to_end(&mut self.chunk);
+        self.has_ended = (read.map_err(|error| self.record_io_error(&error))? as u64) < bytes_max;
         Ok(())
     }
 }
 
 /// Rejects a line or multi-line item longer than [`LINE_BYTES_MAX`].
-pub(in crate::cli) fn bounded(bytes: usize) -> Result<(), String> {
+pub(in crate::cli) fn check_length(bytes: usize) -> Result<(), String> {
     if bytes > LINE_BYTES_MAX { Err(format!("longer than {LINE_BYTES_MAX} bytes")) } else { Ok(()) }
 }
 
 /// Checks that the bytes are valid text. The error explains how to convert the input.
-pub(in crate::cli) fn text(bytes: &[u8]) -> Result<&str, String> {
+pub(in crate::cli) fn validate_text(bytes: &[u8]) -> Result<&str, String> {
     if bytes.contains(&0) {
         return Err(format!("it is not text: it has a {ZERO_BYTE}"));
     }

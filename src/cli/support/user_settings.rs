@@ -19,7 +19,7 @@ pub(in crate::cli) fn settings_of_cluster(bundle: &str) -> Option<PathBuf> {
 
 /// Writes the CA bundle and a certificate with its key. Settings that belong to another cluster are
 /// not overwritten. In that case, prints `otherwise`, which explains how to reach this cluster.
-pub(in crate::cli) fn settle(authority: &str, own: &str, otherwise: &str) {
+pub(in crate::cli) fn save_credentials(authority: &str, own: &str, otherwise: &str) {
     let Some(ca) = setting(KNOWN) else { return };
     let Some(folder) = ca.parent() else { return };
     if ca.exists() && settings_of_cluster(authority).is_none() {

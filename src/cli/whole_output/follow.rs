@@ -13,7 +13,7 @@ use crate::types::{Fence, JobId};
 const END: u64 = u64::MAX;
 
 /// Receives the events in the order in which they are shown.
-type Show<'a> = &'a mut dyn FnMut(Heard) -> Result<(), Failure>;
+type EventSink<'a> = &'a mut dyn FnMut(Heard) -> Result<(), Failure>;
 
 /// Follows the events of a live reader.
 pub(in crate::cli) struct Follower<'a> {
@@ -40,7 +40,11 @@ impl<'a> Follower<'a> {
     }
 
     /// Shows an event, or the output that is missing in its place.
-    pub(in crate::cli) fn pass(&mut self, event: Heard, show: Show<'_>) -> Result<(), Failure> {
+    pub(in crate::cli) fn handle_event(
+        &mut self,
+        event: Heard,
+        show: EventSink<'_>,
+    ) -> Result<(), Failure> {
         let offset = self.position.map_or(0, |position| position.offset);
         let skips_excerpt = std::mem::take(&mut self.skips_excerpt);
         match &event {
@@ -81,15 +85,15 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns the length of each finished attempt's output that has a file, oldest first.
-    fn lengths(&self) -> impl Iterator<Item = (Fence, u64)> + use<> {
+    fn attempt_lengths(&self) -> impl Iterator<Item = (Fence, u64)> + use<> {
         let attempts = self.session.client().usage(self.id).into_iter().flat_map(|it| it.attempts);
         attempts.filter_map(|it| Some((it.fence, it.usage.output_bytes?)))
     }
 
     /// Shows the rest of the current attempt, and the attempts between it and `next`.
-    fn show_attempts_before(&mut self, next: Fence, show: Show<'_>) -> Result<(), Failure> {
+    fn show_attempts_before(&mut self, next: Fence, show: EventSink<'_>) -> Result<(), Failure> {
         let Some(Position { id, fence: current, .. }) = self.position else { return Ok(()) };
-        for (fence, length) in self.lengths().filter(|it| (current..next).contains(&it.0)) {
+        for (fence, length) in self.attempt_lengths().filter(|it| (current..next).contains(&it.0)) {
             if fence != current {
                 let past = self.session.get(id).map(|job| job.past).unwrap_or_default();
                 if let Some(past) = past.into_iter().find(|past| past.fence == fence) {
@@ -103,7 +107,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Shows the output before the offset `end`, and reports what is missing of it.
-    fn show_until(&mut self, end: u64, show: Show<'_>) -> Result<(), Failure> {
+    fn show_until(&mut self, end: u64, show: EventSink<'_>) -> Result<(), Failure> {
         if !self.show_stored(end, show)? {
             self.is_incomplete = true;
             let offset = self.position.map_or(0, |position| position.offset);
@@ -114,7 +118,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Shows the stored output before the offset `end`. Returns whether it reaches that far.
-    fn show_stored(&mut self, end: u64, show: Show<'_>) -> Result<bool, Failure> {
+    fn show_stored(&mut self, end: u64, show: EventSink<'_>) -> Result<bool, Failure> {
         let Some(position) = &mut self.position else { return Ok(false) };
         while position.offset < end {
             let Ok(mut piece) = position.read(self.session) else { return Ok(false) };

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 pub(super) use follow::Follower;
-pub(super) use reader::{Next, Piece, Position};
+pub(super) use reader::{Chunk, Next, Position};
 
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_output::{describe_end, print_output};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
-use crate::format::display::grouped;
+use crate::format::display::with_thousands_separators;
 use crate::jobs::job::{Body, JobView};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 
@@ -56,13 +56,13 @@ pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome 
                 print_output(job, session.json(), out)?;
             }
             out.flush()?;
-            incomplete(job, &why, session).report();
+            incomplete_error(job, &why, session).report();
             Ok(Exit::Failure)
         }
     }
 }
 
-pub(super) fn incomplete(job: &JobView, why: &str, session: &Session) -> Failure {
+pub(super) fn incomplete_error(job: &JobView, why: &str, session: &Session) -> Failure {
     let (id, program) = (job.id, session.program());
     Failure::other(format!("the output of job {id} is incomplete: {why}")).hint(format!(
         "To see what is stored: {program} logs --full {id}. To write to a file: submit --stdout"
@@ -114,7 +114,7 @@ pub(super) fn copy(
     loop {
         let piece = position.read(session).map_err(|it| CopyError::Incomplete(it.message))?;
         if piece.dropped > 0 {
-            return Err(CopyError::Incomplete(dropped_in_words(piece.dropped)));
+            return Err(CopyError::Incomplete(describe_dropped(piece.dropped)));
         }
         if has_stderr && piece.layout.is_none() && !piece.bytes.is_empty() {
             return Err(mixed());
@@ -135,8 +135,11 @@ pub(super) fn copy(
     }
 }
 
-pub(super) fn dropped_in_words(bytes: u64) -> String {
-    format!("{} bytes are not stored (see the worker's --output-keep and disk)", grouped(bytes))
+pub(super) fn describe_dropped(bytes: u64) -> String {
+    format!(
+        "{} bytes are not stored (see the worker's --output-keep and disk)",
+        with_thousands_separators(bytes)
+    )
 }
 
 /// Writes to this process's stream of the same kind.

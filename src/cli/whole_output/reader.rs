@@ -21,7 +21,7 @@ pub(in crate::cli) struct Position {
 }
 
 /// The output at a position.
-pub(in crate::cli) struct Piece {
+pub(in crate::cli) struct Chunk {
     /// How many bytes before `bytes` are no longer stored.
     pub(in crate::cli) dropped: u64,
     pub(in crate::cli) bytes: Bytes,
@@ -49,10 +49,11 @@ impl Position {
 
     /// Reads the piece at this position, without advancing. Without `--timeout`, this outlasts an
     /// outage of the cluster, but not one of the worker.
-    pub(in crate::cli) fn read(self, session: &Session) -> Result<Piece, Failure> {
+    pub(in crate::cli) fn read(self, session: &Session) -> Result<Chunk, Failure> {
         match self.read_within(session.limit().unwrap_or(REQUEST_TIME), session) {
             Err(failure) if failure.exit == Exit::Unreachable && session.limit().is_none() => {
-                let _is_readable = session.until_decided(|| session.client().get(self.id)).is_ok();
+                let _is_readable =
+                    session.retry_until_definite(|| session.client().get(self.id)).is_ok();
                 self.read_within(REQUEST_TIME, session)
             }
             piece => piece,
@@ -63,7 +64,7 @@ impl Position {
         self,
         limit: Duration,
         session: &Session,
-    ) -> Result<Piece, Failure> {
+    ) -> Result<Chunk, Failure> {
         let Self { id, fence, offset } = self;
         let request =
             Request::ReadFullOutput { id, fence: Some(fence), from: offset, relayed: false };
@@ -79,10 +80,10 @@ impl Position {
             None if bytes.is_empty() => (from, if running { Next::Later } else { Next::Unknown }),
             Some(_) | None => (from, Next::More),
         };
-        Ok(Piece { dropped: from.saturating_sub(offset), bytes, layout, next })
+        Ok(Chunk { dropped: from.saturating_sub(offset), bytes, layout, next })
     }
 
-    pub(in crate::cli) fn advance(&mut self, piece: &Piece) {
+    pub(in crate::cli) fn advance(&mut self, piece: &Chunk) {
         let passed = piece.dropped.saturating_add(piece.bytes.len() as u64);
         self.offset = self.offset.saturating_add(passed);
     }

@@ -46,13 +46,13 @@ pub(super) struct CommandOptions {
     flags: CommandFlags,
     /// The first of the flags that is on the command line. A variable such as `RAFTQ_COMMAND_DIR`
     /// does not count, because it may be meant for a node.
-    typed: Option<String>,
+    first_given_flag: Option<String>,
 }
 
 impl CommandOptions {
     /// Returns the flags, or an error if one of them was typed without `--commands`.
     pub(super) fn flags(&self) -> Result<&CommandFlags, Failure> {
-        match &self.typed {
+        match &self.first_given_flag {
             Some(flag) if !self.flags.commands => Err(Failure::usage(format!(
                 "--{flag} applies only to command jobs: add --commands, or remove --{flag}"
             ))),
@@ -76,9 +76,9 @@ impl FromArgMatches for CommandOptions {
         let is_typed = |arg: &&Arg| {
             matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
         };
-        let typed =
+        let first_given_flag =
             CommandFlags::args().iter().find(is_typed).and_then(Arg::get_long).map(Into::into);
-        Ok(Self { flags: CommandFlags::from_arg_matches(matches)?, typed })
+        Ok(Self { flags: CommandFlags::from_arg_matches(matches)?, first_given_flag })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -122,7 +122,7 @@ impl CommandFlags {
     }
 
     /// Returns an error message if commands cannot run with these options.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         let is_credential = |name: &str| name == ENV_CERT || name.starts_with(ENV_TOKEN);
         let mut copied = self.defaults.command_env.iter().filter(|it| it.value.is_none());
         if let Some(name) = copied.find(|it| is_credential(&it.name)).map(|it| &it.name) {
@@ -168,7 +168,7 @@ impl CommandFlags {
         }
         args.extend(self.defaults.flags());
         file_limit::raise_limit();
-        if let Some(files) = file_limit::limit_found() {
+        if let Some(files) = file_limit::original_limit() {
             args.extend(["--open-files".into(), files.to_string()]);
         }
         args
@@ -242,7 +242,7 @@ impl Host for CommandHost {
     }
 
     fn starting(&mut self, start: &Start) -> Option<Verdict> {
-        self.inner.note_start(start);
+        self.inner.record_start(start);
         None
     }
 

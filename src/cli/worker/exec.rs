@@ -52,7 +52,7 @@ pub fn look_up(program: &str) -> Result<(), String> {
 
 /// Creates and locks the worker's directory. Nodes use the same lock, because processes that share
 /// a directory would kill each other's commands.
-pub(crate) fn claim(dir: &Path) -> Result<File, String> {
+pub(crate) fn lock_dir(dir: &Path) -> Result<File, String> {
     let failed = |error: std::io::Error| {
         let advice = write_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
         format!("--data {}: {error}{advice}", dir.display())
@@ -86,7 +86,7 @@ impl ExecHost {
         Self { bulk_client: client.sibling(), client, is_verbose, running: BTreeMap::new() }
     }
 
-    pub(super) fn note_start(&mut self, start: &Start) {
+    pub(super) fn record_start(&mut self, start: &Start) {
         if self.is_verbose {
             self.running.insert(start.fence, (start.job, start.attempt, Moment::now()));
         }
@@ -111,7 +111,7 @@ impl Host for ExecHost {
             let failed = Verdict::failed(format!("{NOT_BEGUN}{why}"));
             return Some(Verdict { exit_code: Some(EXIT_TRY_LATER), ..failed });
         }
-        self.note_start(start);
+        self.record_start(start);
         None
     }
 
@@ -125,7 +125,7 @@ impl Host for ExecHost {
             FromGuard::Gone { .. } => return self.running.clear(),
         };
         if let Some((job, attempt, began)) = self.running.remove(fence) {
-            let after = roughly(clock::whole_ms(Moment::now().since(began)));
+            let after = roughly(clock::ceil_ms(Moment::now().since(began)));
             narrate(&format!("raftq: job {job} attempt {attempt}: {how}, after {after}"));
         }
     }

@@ -16,7 +16,7 @@ use crate::worker::stop_signals;
 pub(super) struct Lifecycle {
     notifier: Notifier,
     /// The first and the second SIGTERM or SIGINT.
-    stops: [oneshot::Receiver<i32>; 2],
+    stop_signals: [oneshot::Receiver<i32>; 2],
 }
 
 impl Lifecycle {
@@ -33,13 +33,13 @@ impl Lifecycle {
                 let _nobody_waits = sender.send(signal).is_err();
             }
         })?;
-        Ok(Self { notifier: Notifier::start(), stops: [first_heard, second_heard] })
+        Ok(Self { notifier: Notifier::start(), stop_signals: [first_heard, second_heard] })
     }
 
     /// Reports that the worker is ready, and blocks until it has stopped. After a second signal,
     /// drops the worker and returns that signal as the error.
     pub(super) fn run(&mut self, runner: Runner) -> Result<StopReport, Option<i32>> {
-        let Self { notifier, stops: [first, second] } = self;
+        let Self { notifier, stop_signals: [first, second] } = self;
         let is_contained = container::is_main_process();
         // Only systemd can be asked to wait. Elsewhere, no job may decide how long a stop takes.
         // Docker's default timeout equals the default grace period.
@@ -50,15 +50,15 @@ impl Lifecycle {
         if let Some(Err(error)) = &health {
             log::warn!("`raftq health` cannot check this worker: {error}");
         }
-        notifier.ready(runner.probe(), || true);
+        notifier.notify_ready(runner.probe(), || true);
         let stop = async {
             let _signal = first.await;
-            notifier.stopping();
+            notifier.notify_stopping();
         };
         runner.wait(stop, second).map_err(Result::ok)
     }
 
-    pub(super) fn failed(&self, why: &str) {
-        self.notifier.failed(why);
+    pub(super) fn report_failure(&self, why: &str) {
+        self.notifier.notify_failed(why);
     }
 }

@@ -24,7 +24,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::{CommandFlags, CommandOptions};
-use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
+use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, lock_dir, look_up};
 use crate::cli::worker::forget::ForgetArgs;
 use crate::cli::worker::lifecycle::Lifecycle;
 use crate::cli::workers::{self, WorkersArgs};
@@ -32,7 +32,7 @@ use crate::client::error::Error;
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
-use crate::format::display::counted_jobs;
+use crate::format::display::format_job_count;
 use crate::format::values;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
@@ -149,7 +149,7 @@ pub struct WorkerArgs {
     /// Slots for jobs, which take one each by default; 4 with --commands. `auto` is one per usable
     /// core.
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
-    #[arg(default_value_if(commands::FLAG, "true", "4"), value_parser = equipment::slots)]
+    #[arg(default_value_if(commands::FLAG, "true", "4"), value_parser = equipment::parse_slots)]
     pub slots: u32,
 
     /// A tag that jobs can require with submit --tag, such as gpu or zone=a (repeatable, up to 16).
@@ -244,16 +244,16 @@ pub(crate) fn execute(options: &WorkerOptions, session: &Session, out: &mut Out)
     match &options.args.verb {
         None => match &options.added.verb {
             Some(AddedVerb::Forget(args)) => forget::run(&args.worker, session, out),
-            None => work(options, session),
+            None => run_worker(options, session),
         },
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
         Some(WorkerVerb::Drain(args)) => drain(args, session, out),
-        Some(WorkerVerb::Quiet(name)) => decide(&name.worker, Intake::Quiet, session, out),
-        Some(WorkerVerb::Resume(name)) => decide(&name.worker, Intake::Open, session, out),
+        Some(WorkerVerb::Quiet(name)) => set_intake(&name.worker, Intake::Quiet, session, out),
+        Some(WorkerVerb::Resume(name)) => set_intake(&name.worker, Intake::Open, session, out),
     }
 }
 
-fn decide(worker: &WorkerId, intake: Intake, session: &Session, out: &mut Out) -> Outcome {
+fn set_intake(worker: &WorkerId, intake: Intake, session: &Session, out: &mut Out) -> Outcome {
     let running = session.change_worker(worker, intake)?;
     if session.json() {
         let decided = IntakeShape { worker: worker.to_string(), intake: intake.as_str(), running };
@@ -272,7 +272,7 @@ fn decide(worker: &WorkerId, intake: Intake, session: &Session, out: &mut Out) -
 fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let worker = &args.name.worker;
-    decide(worker, Intake::Drain, session, out)?;
+    set_intake(worker, Intake::Drain, session, out)?;
     if !args.wait {
         return Ok(Exit::Ok);
     }
@@ -280,24 +280,24 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut knows_state = false;
     let mut changes = ChangeWait::new(None);
     loop {
-        match drain_state(worker, session) {
+        match fetch_drain_state(worker, session) {
             Ok(left) => match left {
-                Left::Nothing(how) => {
+                DrainState::Done(how) => {
                     drop(progress);
                     narrate(&format!("raftq: worker {worker} {how}"));
                     return Ok(Exit::Ok);
                 }
-                Left::Jobs(running) => {
+                DrainState::Jobs(running) => {
                     let jobs = if running == 1 { "job" } else { "jobs" };
                     progress.show(&format!("worker {worker}: {running} {jobs} left to finish"));
                 }
-                Left::Leases(attempts) => progress.show(&format!(
+                DrainState::Leases(attempts) => progress.show(&format!(
                     "worker {worker} is out of contact, and may still be running {}. If it is \
                      dead: {} worker forget {worker}",
-                    counted_jobs(attempts as u64),
+                    format_job_count(attempts as u64),
                     session.program()
                 )),
-                Left::Reopened => {
+                DrainState::Resumed => {
                     let text = format!("worker {worker} is no longer draining: it was resumed");
                     return Err(Failure::other(text));
                 }
@@ -318,61 +318,65 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
                 format!("To keep waiting: {} worker drain {worker} --wait", session.program());
             return Err(Failure::new(Exit::Unknown, text).hint(hint));
         }
-        changes.pause(session, deadline);
+        changes.wait_for_change(session, deadline);
     }
 }
 
 /// The state of a drain.
 #[derive(Debug, PartialEq, Eq)]
-enum Left {
+enum DrainState {
     /// The drain is over; the text describes the worker's state.
-    Nothing(&'static str),
+    Done(&'static str),
     /// The number of running jobs. The count is zero if the worker is idle but has not exited.
     Jobs(u32),
     /// The number of attempts that may outlive the worker's registration under their leases.
     Leases(usize),
     /// The worker was resumed.
-    Reopened,
+    Resumed,
 }
 
-fn drain_state(worker: &WorkerId, session: &Session) -> Result<Left, Failure> {
-    let left = left(worker, &session.workers()?);
-    if !matches!(left, Left::Nothing(_)) {
+fn fetch_drain_state(worker: &WorkerId, session: &Session) -> Result<DrainState, Failure> {
+    let left = drain_state_of(worker, &session.workers()?);
+    if !matches!(left, DrainState::Done(_)) {
         return Ok(left);
     }
     Ok(match leases::list(Some(worker), session)?.map_or(0, |it| it.attempts.len()) {
         0 => left,
-        attempts => Left::Leases(attempts),
+        attempts => DrainState::Leases(attempts),
     })
 }
 
-fn left(worker: &WorkerId, workers: &[WorkerView]) -> Left {
+fn drain_state_of(worker: &WorkerId, workers: &[WorkerView]) -> DrainState {
     let Some(view) = workers.iter().find(|view| view.id == *worker) else {
-        return Left::Nothing("has ended, and is no longer listed");
+        return DrainState::Done("has ended, and is no longer listed");
     };
     match view.state.as_str() {
-        "left" => Left::Nothing("has ended"),
-        "lost" => Left::Nothing("is lost: its jobs were requeued"),
-        _ if view.intake != Intake::Drain => Left::Reopened,
+        "left" => DrainState::Done("has ended"),
+        "lost" => DrainState::Done("is lost: its jobs were requeued"),
+        _ if view.intake != Intake::Drain => DrainState::Resumed,
         // A built-in worker exits only with its node.
         _ if view.id.is_built_in() && view.running == 0 => {
-            Left::Nothing("is idle, and gets no jobs until you run: raftq worker resume")
+            DrainState::Done("is idle, and gets no jobs until you run: raftq worker resume")
         }
-        _ => Left::Jobs(view.running),
+        _ => DrainState::Jobs(view.running),
     }
 }
 
 /// Performs the checks that clap cannot express.
 pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
     let (args, flags) = (&options.args, options.commands.flags()?);
-    let of_kind = if flags.commands { commands_fault(args, flags) } else { payloads_fault(args) };
+    let of_kind = if flags.commands {
+        command_options_error(args, flags)
+    } else {
+        payload_options_error(args)
+    };
     let fault = if let Some(fault) = of_kind {
         fault
     } else if let Some(fault) = Tags::new(args.tags.iter().cloned()).fault() {
         fault
     } else if !(1..=WORKER_SLOTS_MAX).contains(&args.slots) {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
-    } else if let Some(fault) = options.equipment.fault(args.slots) {
+    } else if let Some(fault) = options.equipment.validation_error(args.slots) {
         fault
     } else if options.equipment.never_cloned && args.data.is_none() {
         "--never-cloned needs a directory that outlasts a reboot: add --data DIR".into()
@@ -390,21 +394,21 @@ fn selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
     Selection { queues: args.queues.clone(), dedicated: flags.dedicated }
 }
 
-fn commands_fault(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
+fn command_options_error(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
     Some(if !args.exec.is_empty() {
         "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
          for each"
             .into()
-    } else if let Some(fault) = selection(args, flags).fault() {
+    } else if let Some(fault) = selection(args, flags).validation_error() {
         fault
     } else if let Some(name) = args.name.as_ref().filter(|name| name.node().is_some()) {
         format!("the name {name} is reserved for a node's built-in worker: choose another --name")
     } else {
-        return flags.fault();
+        return flags.validation_error();
     })
 }
 
-fn payloads_fault(args: &WorkerArgs) -> Option<String> {
+fn payload_options_error(args: &WorkerArgs) -> Option<String> {
     let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
     Some(if args.queues.is_empty() && args.exec.is_empty() {
         "a worker needs a queue and a program (--queue Q --exec CMD), or --commands to run command \
@@ -451,16 +455,16 @@ fn start_exec(
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
     let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
-    Runner::start_equipped(config, equipment, jobs, host)
+    Runner::start_with_equipment(config, equipment, jobs, host)
         .map_err(|error| format!("its guard process failed: {error}"))
 }
 
 /// Runs a worker until it is stopped.
-fn work(options: &WorkerOptions, session: &Session) -> Outcome {
+fn run_worker(options: &WorkerOptions, session: &Session) -> Outcome {
     await_paths(options);
-    let mut lifecycle = Lifecycle::start().map_err(cannot)?;
+    let mut lifecycle = Lifecycle::start().map_err(start_failure)?;
     let outcome = serve(options, &mut lifecycle, session);
-    outcome.inspect_err(|failure| lifecycle.failed(&failure.message))
+    outcome.inspect_err(|failure| lifecycle.report_failure(&failure.message))
 }
 
 /// Waits for the paths without which the worker could finish no job. [`check`] reports errors.
@@ -477,7 +481,7 @@ fn await_paths(options: &WorkerOptions) {
     }
 }
 
-fn cannot(why: String) -> Failure {
+fn start_failure(why: String) -> Failure {
     Failure::other(format!("the worker cannot start: {why}"))
 }
 
@@ -485,7 +489,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
     check(options)?;
     let (args, flags) = (&options.args, options.commands.flags()?);
     warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
-    let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
+    let _lock = args.data.as_deref().map(lock_dir).transpose().map_err(start_failure)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),
         false => {
@@ -497,7 +501,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         worker: name.clone(),
         slots: args.slots,
         tags: Tags::new(args.tags.iter().cloned()),
-        guard: std::env::current_exe().map_err(|error| cannot(error.to_string()))?,
+        guard: std::env::current_exe().map_err(|error| start_failure(error.to_string()))?,
         guard_args: vec!["guard".into(), "--addrs".into(), session.target().addrs.join(",")],
         adopts: true,
         grace: args.grace,
@@ -508,7 +512,10 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
     };
     let is_named = args.name.is_some() || args.data.is_some();
     let (data, memory_bytes) = (args.data.as_deref(), shared_limit_bytes());
-    let equipment = options.equipment.equip(&name, is_named, data, memory_bytes).map_err(cannot)?;
+    let equipment = options
+        .equipment
+        .build_equipment(&name, is_named, data, memory_bytes)
+        .map_err(start_failure)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
         let equipment = Equipment { selection: selection(args, flags), ..equipment };
@@ -518,7 +525,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
         (start_exec(args, config, equipment, host), queues.join(", "))
     };
-    let runner = runner.map_err(cannot)?;
+    let runner = runner.map_err(start_failure)?;
     let output = std::sync::Arc::new(ServedOutput { live, files: files.clone() });
     let _output = OutputServer::start(client.clone(), name.clone(), output);
     let _janitor = Janitor::start(files, client.sibling(), name.clone());
@@ -527,7 +534,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
     ));
     match lifecycle.run(runner) {
-        Ok(report) => ended(name.as_str(), &report, args, flags, session),
+        Ok(report) => report_stop(name.as_str(), &report, args, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
             log::warn!(
@@ -540,13 +547,13 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
 }
 
 /// Returns whether a registration was rejected for its selection. Released nodes cannot decode it.
-fn is_too_old(error: &Error, selection: &Selection) -> bool {
+fn is_selection_unsupported(error: &Error, selection: &Selection) -> bool {
     let message = error.to_string();
     !selection.is_empty() && (SELECTION_FIELD.is_in(&message) || NEEDS_LEVEL.is_in(&message))
 }
 
 /// Reports why the worker stopped.
-fn ended(
+fn report_stop(
     name: &str,
     report: &StopReport,
     args: &WorkerArgs,
@@ -572,7 +579,7 @@ fn ended(
             let advice = "Give each worker its own --name, or omit both --name and --data.";
             return Err(displaced(Failure::other(text).hint(advice)));
         }
-        StopReason::Refused(error) if is_too_old(error, &selection(args, flags)) => {
+        StopReason::Refused(error) if is_selection_unsupported(error, &selection(args, flags)) => {
             return Err(failure_of(error, Effect::Reads, session.target()).hint(
                 "--queue and --dedicated with --commands need cluster level 9: upgrade all nodes, \
                  and see raftq cluster level",
@@ -619,19 +626,26 @@ mod tests {
             registered_ms: Millis(1),
         };
         let payloads = || Serves::Payloads(vec![QueueName::default()]);
-        let seen = |view| left(&worker, &[view]);
-        assert_eq!(seen(view("live", 2, Intake::Drain, payloads())), Left::Jobs(2));
-        assert_eq!(seen(view("live", 0, Intake::Drain, payloads())), Left::Jobs(0), "it ends soon");
-        assert_eq!(seen(view("live", 2, Intake::Open, payloads())), Left::Reopened);
+        let seen = |view| drain_state_of(&worker, &[view]);
+        assert_eq!(seen(view("live", 2, Intake::Drain, payloads())), DrainState::Jobs(2));
+        assert_eq!(
+            seen(view("live", 0, Intake::Drain, payloads())),
+            DrainState::Jobs(0),
+            "it ends soon"
+        );
+        assert_eq!(seen(view("live", 2, Intake::Open, payloads())), DrainState::Resumed);
         for state in ["left", "lost"] {
             let left = seen(view(state, 0, Intake::Drain, payloads()));
-            assert!(matches!(left, Left::Nothing(_)), "{state}");
+            assert!(matches!(left, DrainState::Done(_)), "{state}");
         }
         let idle = view("live", 0, Intake::Drain, Serves::Commands);
-        assert_eq!(seen(idle.clone()), Left::Jobs(0), "a command worker exits too");
+        assert_eq!(seen(idle.clone()), DrainState::Jobs(0), "a command worker exits too");
         let id = WorkerId::built_in(NodeId(1));
-        assert!(matches!(left(&id, &[WorkerView { id: id.clone(), ..idle }]), Left::Nothing(_)));
-        assert!(matches!(left(&worker, &[]), Left::Nothing(_)));
-        assert_eq!(seen(view("live", 1, Intake::Drain, Serves::Commands)), Left::Jobs(1));
+        assert!(matches!(
+            drain_state_of(&id, &[WorkerView { id: id.clone(), ..idle }]),
+            DrainState::Done(_)
+        ));
+        assert!(matches!(drain_state_of(&worker, &[]), DrainState::Done(_)));
+        assert_eq!(seen(view("live", 1, Intake::Drain, Serves::Commands)), DrainState::Jobs(1));
     }
 }

@@ -24,14 +24,14 @@ struct Selected {
 }
 
 impl Elements {
-    pub(crate) fn of(&self, array: JobId) -> &[JobId] {
+    pub(crate) fn of_array(&self, array: JobId) -> &[JobId] {
         self.0.get(&array).map_or(&[], |it| &it.ids)
     }
 
     /// Returns the jobs to change for one id.
     fn jobs_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
         let own = self.0.get(&id).is_none_or(|it| it.has_array).then_some(id);
-        own.into_iter().chain(self.of(id).iter().copied())
+        own.into_iter().chain(self.of_array(id).iter().copied())
     }
 
     /// Returns `ids` with the elements added. An element that `ids` names is not added again.
@@ -128,7 +128,7 @@ impl Client {
 
     /// Retries jobs. The cluster refuses to retry an array without its elements, so other jobs need
     /// no extra request. A bulk operation has no such check, so its jobs are read first.
-    pub(in crate::client) async fn retry_finding_elements(
+    pub(in crate::client) async fn retry_expanding_arrays(
         &self,
         action: Action,
         ids: &[JobId],

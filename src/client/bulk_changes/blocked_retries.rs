@@ -21,7 +21,7 @@ pub(crate) struct Outline {
 }
 
 impl Outline {
-    pub(crate) fn of(job: JobView) -> Self {
+    pub(crate) fn from_job(job: JobView) -> Self {
         Self { id: job.id, queue: job.queue, status: job.status, options: job.options }
     }
 
@@ -114,7 +114,7 @@ impl Client {
                     }
                 }
             }
-            for job in self.fetch_each(&unknown, Outline::of).await?.into_iter().flatten() {
+            for job in self.fetch_each(&unknown, Outline::from_job).await?.into_iter().flatten() {
                 match job.status {
                     Status::Pending => open.push(job),
                     Status::Failed | Status::Cancelled => causes.push(job),

@@ -10,7 +10,7 @@ use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::options::Options;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::phrases::WRONG_STATUS;
 use crate::types::JobId;
 use crate::wire::message::{BATCH_JOBS_MAX, Code, Reply, Request};
@@ -26,7 +26,7 @@ pub(crate) struct UpdatedArray {
 
 impl fmt::Display for UpdatedArray {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let changed = count(self.changed, "element", "elements");
+        let changed = format_count(self.changed, "element", "elements");
         let Self { id, skipped, .. } = self;
         write!(
             f,
@@ -65,7 +65,7 @@ impl Client {
             }
         }
         let updated = arrays.into_iter().map(|(id, submitted)| {
-            let listed = elements.of(id);
+            let listed = elements.of_array(id);
             let among =
                 |set: &BTreeSet<&JobId>| listed.iter().filter(|it| set.contains(it)).count();
             let skipped = submitted.saturating_sub((listed.len() - among(&has_started)) as u64);
@@ -164,7 +164,8 @@ impl Client {
         let (mut results, mut part_len) = (Results::with_capacity(ids.len()), BATCH_JOBS_MAX);
         while let Some(part) = ids.get(results.len()..).and_then(|it| it.chunks(part_len).next()) {
             let options = Box::new(correction.clone());
-            match self.ask(Request::UpdateJobs { ids: part.to_vec(), options, for_retry }).await {
+            match self.request(Request::UpdateJobs { ids: part.to_vec(), options, for_retry }).await
+            {
                 Ok(Reply::Retried(changed)) => results.extend(changed),
                 Ok(_) => return Err(unexpected_reply()),
                 // One forbidden job rejects its whole request, but must not keep the others as
@@ -191,7 +192,8 @@ impl Client {
     pub(crate) async fn size_warning(&self, id: JobId) -> Option<String> {
         let job = self.get(id).await.ok()?;
         let job = NewJob { id, queue: job.queue, body: job.body?, options: job.options };
-        let Reply::NeedsChecked(warning) = self.ask(Request::checking_needs(&job)?).await.ok()?
+        let Reply::NeedsChecked(warning) =
+            self.request(Request::for_needs_check(&job)?).await.ok()?
         else {
             return None;
         };

@@ -51,16 +51,16 @@ impl Client {
         let operation = OperationId(new_id());
         for (offset, part) in (0..count).step_by(WAIT_JOBS_MAX).zip(ids.chunks(WAIT_JOBS_MAX)) {
             match self
-                .ask(Request::StageJobs { operation, action, offset, ids: part.to_vec() })
+                .request(Request::StageJobs { operation, action, offset, ids: part.to_vec() })
                 .await
             {
                 Ok(_) => {}
                 Err(error) if offset == 0 && has_code(&error, Code::FailedPrecondition) => {
-                    return self.change_in_parts(action, ids).await;
+                    return self.change_in_chunks(action, ids).await;
                 }
                 // Staging changes no job, whether or not the request took effect.
                 Err(error @ Error::Unknown(_)) => {
-                    return Err(Error::Timeout(story(&error, action, ids)));
+                    return Err(Error::Timeout(operation_story(&error, action, ids)));
                 }
                 Err(error) => return Err(error),
             }
@@ -68,11 +68,11 @@ impl Client {
         let (mut results, mut from, mut has_started) = (vec![Ok(()); ids.len()], 0, false);
         // Each request is a log entry that advances the operation, so the loop needs no pause.
         loop {
-            let state = match self.ask(Request::RunStaged { operation, count, from }).await {
+            let state = match self.request(Request::RunStaged { operation, count, from }).await {
                 Ok(Reply::BulkState(state)) => state,
                 Ok(_) => return Err(unexpected_reply()),
                 Err(error) if !has_started && error.is_definite() => return Err(error),
-                Err(error) => return Err(Error::Unknown(story(&error, action, ids))),
+                Err(error) => return Err(Error::Unknown(operation_story(&error, action, ids))),
             };
             has_started = true;
             for refusal in state.refused {
@@ -113,7 +113,7 @@ impl Client {
 
     async fn change_in_one_entry(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other response is expected")]
-        match self.ask(action.request(ids.to_vec())).await? {
+        match self.request(action.request(ids.to_vec())).await? {
             Reply::Cancelled(results) => {
                 Ok(results.into_iter().map(|it| it.and_then(check_cancelled)).collect())
             }
@@ -124,7 +124,7 @@ impl Client {
 
     /// Applies an action below level 8, where jobs may start between two requests. The jobs are
     /// ordered to make that as harmless as their timestamps allow.
-    async fn change_in_parts(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
+    async fn change_in_chunks(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
         let mut jobs: Vec<_> = ids.iter().copied().enumerate().collect();
         if action != Action::Purge {
             let found = self
@@ -150,7 +150,7 @@ impl Client {
             match self.change_in_one_entry(action, &part).await {
                 Ok(changed) => results.extend(positions.into_iter().zip(changed)),
                 Err(error) if results.is_empty() => return Err(error),
-                Err(error) => return Err(Error::Unknown(story(&error, action, ids))),
+                Err(error) => return Err(Error::Unknown(operation_story(&error, action, ids))),
             }
         }
         results.sort_unstable_by_key(|(at, _)| *at);
@@ -184,7 +184,7 @@ fn has_code(error: &Error, code: Code) -> bool {
 }
 
 /// Describes the failure of one request as a failure of the whole operation.
-fn story(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
+fn operation_story(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
     let story = error.story().cloned().unwrap_or_default();
     let last = error.refusal().map_or_else(|| story.last.clone(), ToString::to_string);
     let what = describe(&action.request(ids.to_vec()));

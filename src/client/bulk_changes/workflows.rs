@@ -25,7 +25,7 @@ impl Client {
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED`
     /// if the token does not allow all of the workflow's queues.
     pub async fn workflow(&self, id: JobId) -> Result<Workflow, Error> {
-        let Reply::Workflow(workflow) = self.ask(Request::GetWorkflow { id }).await? else {
+        let Reply::Workflow(workflow) = self.request(Request::GetWorkflow { id }).await? else {
             return Err(unexpected_reply());
         };
         Ok(*workflow)
@@ -74,11 +74,11 @@ impl Client {
     /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call
     /// can be repeated.
     pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
-        self.cancel_workflow_naming(id, |_| {}).await
+        self.cancel_workflow_with(id, |_| {}).await
     }
 
     /// Like [`Client::cancel_workflow`], and passes each cancelled job to `cancelled`.
-    pub(crate) async fn cancel_workflow_naming(
+    pub(crate) async fn cancel_workflow_with(
         &self,
         id: JobId,
         mut cancelled: impl FnMut(JobId),
@@ -89,7 +89,7 @@ impl Client {
             if ids.is_empty() {
                 return Ok(total);
             }
-            total += self.cancel_counting(&ids, &mut cancelled).await?;
+            total += self.cancel_and_count(&ids, &mut cancelled).await?;
         }
         Err(rejection(Refusal::failed_precondition(format!(
             "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \

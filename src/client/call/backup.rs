@@ -20,12 +20,12 @@ use crate::wire::message::Reply;
 
 /// The time before each ping, and the time for its response in addition to a round trip. A busy
 /// leader answers pings at once, so it gets no further connections.
-const PING_TIME: Duration = Duration::from_millis(125);
+const PING_TIMEOUT: Duration = Duration::from_millis(125);
 
 /// A leader that is short of CPU answers pings late, and needs no handshakes on top. After a false
 /// alarm, pings therefore get more time for a while.
-const SLOW_PING_TIME: Duration = Duration::from_millis(375);
-const SLOW_FOR: Duration = Duration::from_secs(10);
+const SLOW_PING_TIMEOUT: Duration = Duration::from_millis(375);
+const SLOW_PING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Runs `call` on `pool`, and also on a spare pool once a connection is silent. If the second call
 /// succeeds first, its connections replace those of `pool`.
@@ -35,9 +35,9 @@ pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Erro
 ) -> Result<Reply, Error> {
     let was_silent = AtomicBool::new(false);
     let backup = async {
-        silence(pool).await;
+        wait_for_silence(pool).await;
         was_silent.store(true, Ordering::Relaxed);
-        let spare = pool.spare();
+        let spare = pool.spare_pool();
         spare.dial_all();
         // A new connection may be rejected for a changed token, while the old one is still valid.
         let Ok(reply) = call(Arc::clone(&spare)).await else { return pending().await };
@@ -56,12 +56,12 @@ pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Erro
 }
 
 /// Returns once a connection with requests in flight has not answered a ping.
-async fn silence(pool: &Pool) {
+async fn wait_for_silence(pool: &Pool) {
     loop {
-        tasks::sleep(PING_TIME).await;
+        tasks::sleep(PING_TIMEOUT).await;
         let now = clock::now();
-        let is_slow = pool.last_false_alarm().is_some_and(|at| now < at.after(SLOW_FOR));
-        let until = now.after(if is_slow { SLOW_PING_TIME } else { PING_TIME });
+        let is_slow = pool.last_false_alarm().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
+        let until = now.after(if is_slow { SLOW_PING_TIMEOUT } else { PING_TIMEOUT });
         let busy = pool.busy_connections();
         let pings = busy.iter().map(|connection| Connection::is_silent(connection, until));
         if join_all(pings).await.contains(&true) {

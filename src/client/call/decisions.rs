@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::call::known_nodes::{Addr, Cluster};
-use crate::client::call::request_info::{describe, expects, needs_leader, wait_ms};
+use crate::client::call::request_info::{describe, is_valid_reply, needs_leader, wait_ms};
 use crate::client::error::{Error, Story};
 use crate::client::moment::Moment;
 use crate::wire::message::{Code, Refusal, Reply, Request};
@@ -38,14 +38,14 @@ const PAUSE_REGISTRATION_MAX: Duration = Duration::from_secs(1);
 pub const SOON: Duration = Duration::from_secs(3);
 
 /// If less time than this remains, a call fails instead of backing off.
-const LAST_TRY: Duration = Duration::from_millis(100);
+const LAST_TRY_MARGIN: Duration = Duration::from_millis(100);
 
 /// Timeout for one try. A node responds within 5.5 s (`wire-spec.md` §9).
-const ANSWER_TIME: Duration = Duration::from_secs(6);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Timeout for one heartbeat. It is short, because sending a new heartbeat to another node is more
 /// useful than waiting.
-const HEARTBEAT_TIME: Duration = Duration::from_secs(1);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Half of 1 Mbit/s. A slower worker may time out while it reports a large output.
 const SLOW_BYTES_PER_S: u64 = 64 << 10;
@@ -53,10 +53,10 @@ const SLOW_BYTES_PER_S: u64 = 64 << 10;
 /// How long a submit is retried once its outcome is unknown. A later retry could create a
 /// duplicate, because the cluster may forget a job's id 60 s after the job finishes (`wire-spec.md`
 /// §16).
-pub(crate) const SUBMIT_REPEATED_MAX: Duration = Duration::from_secs(50);
+pub(crate) const SUBMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Maximum number of recent addresses kept for error messages.
-const ASKED_MAX: usize = 8;
+const TRIED_ADDRS_MAX: usize = 8;
 
 /// What the driver does next.
 #[derive(Clone, Debug, PartialEq)]
@@ -90,8 +90,8 @@ pub enum Reached {
 pub struct Call {
     request: Arc<Request>,
     /// The only node to use, if the caller specified a node.
-    only: Option<Addr>,
-    began: Moment,
+    pinned_node: Option<Addr>,
+    started_at: Moment,
     deadline: Moment,
     not_before: Moment,
     /// The node to try next: the hinted leader, or a node that requested a retry.
@@ -101,17 +101,17 @@ pub struct Call {
     /// The first address in the last `Step::Reach`.
     wanted: Option<Addr>,
     /// When the last try started.
-    tried: Moment,
+    last_try_at: Moment,
     hops: u32,
     pause: Duration,
     attempts: u32,
-    asked: Vec<Addr>,
+    tried_addrs: Vec<Addr>,
     /// An earlier try of a write request may have taken effect.
     is_unknown: bool,
     /// The call cannot succeed in the time left.
     is_over: bool,
     /// At least one node has rejected the request.
-    was_answered: bool,
+    was_rejected: bool,
     latest: LastAttempt,
     rng: fastrand::Rng,
 }
@@ -119,8 +119,8 @@ pub struct Call {
 #[derive(Debug)]
 enum LastAttempt {
     Nothing,
-    Refused(Refusal),
-    Unreached(String),
+    Rejected(Refusal),
+    Unreachable(String),
     Lost(String),
 }
 
@@ -135,7 +135,7 @@ impl Call {
         deadline: Moment,
     ) -> Self {
         cluster.count_call();
-        Self::uncounted(request, only, cluster, now, deadline)
+        Self::new_without_retry_credit(request, only, cluster, now, deadline)
     }
 
     /// Continues a call whose first try went to `addr` at `began`. The driver has already counted
@@ -147,35 +147,35 @@ impl Call {
         began: Moment,
         deadline: Moment,
     ) -> Self {
-        let mut call = Self::uncounted(request, None, cluster, began, deadline);
+        let mut call = Self::new_without_retry_credit(request, None, cluster, began, deadline);
         call.record_try(addr, began);
         call
     }
 
-    fn uncounted(
+    fn new_without_retry_credit(
         request: Arc<Request>,
-        only: Option<Addr>,
+        pinned_node: Option<Addr>,
         cluster: &mut Cluster,
         now: Moment,
         deadline: Moment,
     ) -> Self {
         Self {
             request,
-            only,
-            began: now,
+            pinned_node,
+            started_at: now,
             deadline,
             not_before: now,
             next: None,
             last: None,
             wanted: None,
-            tried: now,
+            last_try_at: now,
             hops: 0,
             pause: PAUSE_MIN,
             attempts: 0,
-            asked: Vec::new(),
+            tried_addrs: Vec::new(),
             is_unknown: false,
             is_over: false,
-            was_answered: false,
+            was_rejected: false,
             latest: LastAttempt::Nothing,
             rng: cluster.rng(),
         }
@@ -199,7 +199,7 @@ impl Call {
         if now < self.not_before {
             return Step::Wait { until: self.not_before };
         }
-        let order = match &self.only {
+        let order = match &self.pinned_node {
             Some(only) => vec![only.clone()],
             None => {
                 let first = self.next.take().or_else(|| cluster.leader().cloned());
@@ -209,7 +209,7 @@ impl Call {
         };
         self.wanted = order.first().cloned();
         if order.is_empty() {
-            self.latest = LastAttempt::Unreached("no address is known".into());
+            self.latest = LastAttempt::Unreachable("no address is known".into());
             return Step::Fail(self.failure(cluster, now));
         }
         Step::Reach(order)
@@ -221,7 +221,7 @@ impl Call {
         let is_wanted = self.wanted.as_ref() == Some(addr);
         let leader = cluster.leader().filter(|leader| *leader != addr);
         if let Some(leader) = leader
-            && self.only.is_none()
+            && self.pinned_node.is_none()
             && needs_leader(&self.request)
             && is_wanted
             && self.attempts == 0
@@ -237,22 +237,22 @@ impl Call {
 
     fn record_try(&mut self, addr: &Addr, now: Moment) {
         self.attempts = self.attempts.saturating_add(1);
-        self.tried = now;
-        self.asked.retain(|asked| asked != addr);
-        if self.asked.len() == ASKED_MAX {
-            self.asked.remove(0);
+        self.last_try_at = now;
+        self.tried_addrs.retain(|asked| asked != addr);
+        if self.tried_addrs.len() == TRIED_ADDRS_MAX {
+            self.tried_addrs.remove(0);
         }
-        self.asked.push(addr.clone());
+        self.tried_addrs.push(addr.clone());
     }
 
     /// Makes the next step the last one.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn stop_retrying(&mut self) {
         self.is_over = true;
     }
 
     /// Records that the client was closed. The next step fails.
     pub fn closed(&mut self) {
-        self.latest = LastAttempt::Unreached("the client was closed".into());
+        self.latest = LastAttempt::Unreachable("the client was closed".into());
         self.is_over = true;
     }
 
@@ -265,17 +265,22 @@ impl Call {
         are_rejected: bool,
         now: Moment,
     ) {
-        self.latest = LastAttempt::Unreached(why);
+        self.latest = LastAttempt::Unreachable(why);
         self.is_over |= are_rejected;
         self.back_off(cluster, Duration::ZERO, now);
     }
 
     /// Ends the call because the nodes are rejecting the credentials, or the request is withdrawn.
     /// The outcome of an earlier attempt may still be unknown.
-    pub(crate) fn rejected(&mut self, cluster: &Cluster, refusal: Refusal, now: Moment) -> Error {
-        self.latest = LastAttempt::Refused(refusal);
+    pub(crate) fn fail_rejected(
+        &mut self,
+        cluster: &Cluster,
+        refusal: Refusal,
+        now: Moment,
+    ) -> Error {
+        self.latest = LastAttempt::Rejected(refusal);
         // The handshake was rejected, so the node did not receive the request.
-        self.asked.clear();
+        self.tried_addrs.clear();
         self.failure(cluster, now)
     }
 
@@ -311,7 +316,7 @@ impl Call {
         now: Moment,
     ) -> Option<Result<Reply, Error>> {
         let Reply::Refused(refusal) = reply else {
-            if expects(&self.request, &reply) {
+            if is_valid_reply(&self.request, &reply) {
                 return Some(Ok(reply));
             }
             self.on_connection_lost(
@@ -322,8 +327,8 @@ impl Call {
             self.back_off(cluster, Duration::ZERO, now);
             return None;
         };
-        self.may_be_done(refusal.unknown);
-        self.was_answered = true;
+        self.mark_outcome_unknown(refusal.unknown);
+        self.was_rejected = true;
         // `learn` ignores a stale hint, so the newer known leader is used instead.
         if let Some(hint) = refusal.leader.as_ref().filter(|hint| *hint.addr != **addr) {
             cluster.learn(hint);
@@ -331,14 +336,14 @@ impl Call {
         let code = refusal.code;
         let retry_after = Duration::from_millis(refusal.retry_after_ms.unwrap_or(0));
         let is_final = !refusal.is_retryable() && !refusal.unknown;
-        self.latest = LastAttempt::Refused(refusal);
+        self.latest = LastAttempt::Rejected(refusal);
         if is_final {
-            let settles = settles(&self.request, code);
+            let settles = is_conclusive(&self.request, code);
             self.is_unknown &= !settles;
             return Some(Err(self.failure(cluster, now)));
         }
         match code {
-            Code::NotLeader => self.redirected(cluster, addr, retry_after, now),
+            Code::NotLeader => self.on_redirect(cluster, addr, retry_after, now),
             Code::ResourceExhausted => {
                 self.next = Some(addr.clone());
                 self.back_off(cluster, retry_after, now);
@@ -363,7 +368,7 @@ impl Call {
 
     /// Follows the leader hint. Backs off instead if the hint is stale or the call has reached the
     /// redirect limit.
-    fn redirected(
+    fn on_redirect(
         &mut self,
         cluster: &mut Cluster,
         addr: &Addr,
@@ -383,7 +388,7 @@ impl Call {
     }
 
     /// Records that the last try of a write request may still take effect.
-    fn may_be_done(&mut self, may_be: bool) {
+    fn mark_outcome_unknown(&mut self, may_be: bool) {
         if !may_be || self.is_unknown || !self.request.is_change() {
             return;
         }
@@ -392,12 +397,12 @@ impl Call {
             self.request.plain(),
             Request::SubmitJob(_) | Request::SubmitBatch(_) | Request::SubmitAtomic(_)
         ) {
-            self.deadline = self.deadline.min(self.tried.after(SUBMIT_REPEATED_MAX));
+            self.deadline = self.deadline.min(self.last_try_at.after(SUBMIT_RETRY_TIMEOUT));
         }
     }
 
     fn on_connection_lost(&mut self, addr: &Addr, was_sent: bool, why: String) {
-        self.may_be_done(was_sent);
+        self.mark_outcome_unknown(was_sent);
         self.last = Some(addr.clone());
         self.latest = LastAttempt::Lost(why);
     }
@@ -406,10 +411,10 @@ impl Call {
     /// delay doubles with each backoff.
     fn back_off(&mut self, cluster: &mut Cluster, least: Duration, now: Moment) {
         let is_full =
-            matches!(&self.latest, LastAttempt::Refused(no) if no.code == Code::ResourceExhausted);
-        let is_soon = now.since(self.began) < SOON && !is_full;
+            matches!(&self.latest, LastAttempt::Rejected(no) if no.code == Code::ResourceExhausted);
+        let is_soon = now.since(self.started_at) < SOON && !is_full;
         let longest = if is_soon { PAUSE_SOON_MAX } else { PAUSE_MAX };
-        let bound = if cluster.may_repeat(now) { self.pause.min(longest) } else { PAUSE_MAX };
+        let bound = if cluster.try_spend_retry(now) { self.pause.min(longest) } else { PAUSE_MAX };
         let bound = match self.request.registration() {
             Some(_) => bound.min(PAUSE_REGISTRATION_MAX),
             None => bound,
@@ -420,7 +425,7 @@ impl Call {
         let pause = least.saturating_add(bound.mul_f64(self.rng.f64()));
         if pause < left {
             self.not_before = now.after(pause);
-        } else if least < left && left >= LAST_TRY {
+        } else if least < left && left >= LAST_TRY_MARGIN {
             // The random pause would end after the deadline, but there is still time for one more
             // try.
             self.not_before = now.after(least.max(left / 2));
@@ -432,15 +437,15 @@ impl Call {
     fn failure(&self, cluster: &Cluster, now: Moment) -> Error {
         let last = match &self.latest {
             LastAttempt::Nothing => String::new(),
-            LastAttempt::Refused(refusal) => refusal.to_string(),
-            LastAttempt::Unreached(why) | LastAttempt::Lost(why) => why.clone(),
+            LastAttempt::Rejected(refusal) => refusal.to_string(),
+            LastAttempt::Unreachable(why) | LastAttempt::Lost(why) => why.clone(),
         };
         let story = Box::new(Story {
             what: describe(&self.request),
             ids: self.request.jobs(),
-            asked: self.asked.iter().map(ToString::to_string).collect(),
+            asked: self.tried_addrs.iter().map(ToString::to_string).collect(),
             attempts: self.attempts,
-            waited: now.since(self.began),
+            waited: now.since(self.started_at),
             last,
             leader: cluster.hint().cloned(),
         });
@@ -448,16 +453,16 @@ impl Call {
             return Error::Unknown(story);
         }
         match &self.latest {
-            LastAttempt::Refused(no) if matches!(no.code, Code::NotLeader | Code::Unavailable) => {
+            LastAttempt::Rejected(no) if matches!(no.code, Code::NotLeader | Code::Unavailable) => {
                 Error::NoLeader(story)
             }
-            LastAttempt::Refused(refusal) => {
+            LastAttempt::Rejected(refusal) => {
                 let refusal = Box::new(Refusal { unknown: false, ..refusal.clone() });
                 Error::Refused { refusal, story }
             }
             // Some nodes respond, but the leader does not.
-            LastAttempt::Unreached(_) if self.was_answered => Error::NoLeader(story),
-            LastAttempt::Nothing | LastAttempt::Unreached(_) => Error::Unreachable(story),
+            LastAttempt::Unreachable(_) if self.was_rejected => Error::NoLeader(story),
+            LastAttempt::Nothing | LastAttempt::Unreachable(_) => Error::Unreachable(story),
             LastAttempt::Lost(_) => Error::Timeout(story),
         }
     }
@@ -466,9 +471,9 @@ impl Call {
 /// Returns when a try that starts at `now` times out.
 pub(super) fn try_deadline(request: &Request, now: Moment) -> Moment {
     now.after(match wait_ms(request) {
-        Some(wait_ms) => ANSWER_TIME.saturating_add(Duration::from_millis(wait_ms)),
-        None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIME,
-        None => ANSWER_TIME.saturating_add(upload_time(request)),
+        Some(wait_ms) => RESPONSE_TIMEOUT.saturating_add(Duration::from_millis(wait_ms)),
+        None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIMEOUT,
+        None => RESPONSE_TIMEOUT.saturating_add(upload_time(request)),
     })
 }
 
@@ -479,7 +484,7 @@ pub(in crate::client) fn upload_time(request: &Request) -> Duration {
 
 /// Returns whether this rejection is final even if an earlier try had an unknown outcome. A
 /// rejection is final if the id belongs to another job or the worker's incarnation has ended.
-fn settles(request: &Request, code: Code) -> bool {
+fn is_conclusive(request: &Request, code: Code) -> bool {
     code == Code::AlreadyExists
         || code == Code::FailedPrecondition && request.plain().registration().is_some()
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 use crate::client::call::decisions::{Call, Reached, Step, try_deadline};
 use crate::client::call::forwarding::Forwarding;
 use crate::client::call::known_nodes::Addr;
-use crate::client::call::request_info::{expects, needs_leader};
+use crate::client::call::request_info::{is_valid_reply, needs_leader};
 use crate::client::clock;
 use crate::client::connection::dial_errors::DialErrorKind;
-use crate::client::connection::in_flight::Lost;
+use crate::client::connection::in_flight::ConnectionLost;
 use crate::client::connection::pool::Pool;
-use crate::client::connection::{Asked, Connection, Route};
+use crate::client::connection::{Connection, RequestOutcome, Route};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::jobs::access::Right;
@@ -34,7 +34,7 @@ const ELECTION_GRACE: Duration = Duration::from_millis(1500);
 /// A call ends this long before its deadline if the follower does not forward requests. Otherwise
 /// the deadline could interrupt a try. The call would then report an unknown outcome instead of a
 /// definite failure.
-const LAST_ATTEMPT: Duration = Duration::from_millis(500);
+const LAST_ATTEMPT_MARGIN: Duration = Duration::from_millis(500);
 
 /// Lets a node withdraw the writes that it relays for a caller.
 pub(crate) trait Veto: Debug + Send + Sync + RefUnwindSafe {
@@ -66,13 +66,15 @@ pub(in crate::client) async fn call(
         return Box::pin(Driver::new(pool, call, only, may_forward, began).run(began)).await;
     };
     let until = try_deadline(&request, began).min(deadline);
-    let retries = match leader.ask(&request, direct_route(may_forward), until, deadline).await {
-        Asked::Answered(reply)
-            if !matches!(reply, Reply::Refused(_)) && expects(&request, &reply) =>
+    let retries = match leader.request(&request, direct_route(may_forward), until, deadline).await {
+        RequestOutcome::Response(reply)
+            if !matches!(reply, Reply::Refused(_)) && is_valid_reply(&request, &reply) =>
         {
             return Ok(reply);
         }
-        asked @ (Asked::Answered(_) | Asked::Lost(_) | Asked::Late { .. }) => {
+        asked @ (RequestOutcome::Response(_)
+        | RequestOutcome::Lost(_)
+        | RequestOutcome::TimedOut { .. }) => {
             let call =
                 Call::after_first_try(request, leader.addr(), &mut pool.cluster(), began, deadline);
             let mut driver = Driver::new(pool, call, None, may_forward, began);
@@ -103,15 +105,15 @@ pub(in crate::client) async fn relay(
 /// Returns the route of a request that is not forwarded. A node does not merge the requests that it
 /// relays, because each of its callers counts separately towards the leader's limit.
 fn direct_route(may_forward: bool) -> Route {
-    if may_forward { Route::Mergeable } else { Route::Alone }
+    if may_forward { Route::Mergeable } else { Route::Direct }
 }
 
 struct Driver<'a> {
     pool: &'a Arc<Pool>,
     call: Call,
-    only: Option<Addr>,
+    pinned_node: Option<Addr>,
     may_forward: bool,
-    began: Moment,
+    started_at: Moment,
     /// When nodes started rejecting the current credentials.
     rejected_at: Option<Moment>,
     /// The leader that the latest response reported. Set only if that leader is unreachable.
@@ -125,16 +127,16 @@ impl<'a> Driver<'a> {
     fn new(
         pool: &'a Arc<Pool>,
         call: Call,
-        only: Option<Addr>,
+        pinned_node: Option<Addr>,
         may_forward: bool,
-        began: Moment,
+        started_at: Moment,
     ) -> Self {
         Self {
             pool,
             call,
-            only,
+            pinned_node,
             may_forward,
-            began,
+            started_at,
             rejected_at: None,
             unreached_leader: None,
             is_not_forwarded: false,
@@ -147,13 +149,13 @@ impl<'a> Driver<'a> {
         let deadline = self.call.deadline();
         loop {
             if let Some(refusal) = self.veto.and_then(Veto::refusal) {
-                return Err(self.call.rejected(&self.pool.cluster(), refusal, now));
+                return Err(self.call.fail_rejected(&self.pool.cluster(), refusal, now));
             }
             if self.pool.is_closed() {
                 self.call.closed();
             }
-            if self.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT {
-                self.call.end();
+            if self.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT_MARGIN {
+                self.call.stop_retrying();
             }
             let step = self.call.step(&mut self.pool.cluster(), now);
             match step {
@@ -163,7 +165,7 @@ impl<'a> Driver<'a> {
                     }
                 }
                 Step::Wait { until } => clock::sleep_until(until).await,
-                Step::Fail(error) => return Err(self.give_up(error, now)),
+                Step::Fail(error) => return Err(self.with_dial_errors(error, now)),
             }
             now = clock::now();
         }
@@ -177,10 +179,11 @@ impl<'a> Driver<'a> {
     ) -> Option<Result<Reply, Error>> {
         let pool = self.pool;
         let is_forwarding = self.may_forward && pool.order_for_forwarding(&mut addrs);
-        let connection = match addrs.first().and_then(|addr| pool.up(addr)) {
+        let connection = match addrs.first().and_then(|addr| pool.open_connection(addr)) {
             Some(connection) => connection,
             None => {
-                let reached = clock::within(self.call.deadline(), pool.reach(&addrs)).await;
+                let reached =
+                    clock::timeout_at(self.call.deadline(), pool.connect_to_any(&addrs)).await;
                 now = clock::now();
                 match reached {
                     Some(Ok(connection)) => connection,
@@ -188,10 +191,12 @@ impl<'a> Driver<'a> {
                         let why: Vec<&str> = failures.iter().map(|it| &*it.why).collect();
                         let is_final =
                             failures.iter().all(|it| it.kind == DialErrorKind::Incompatible);
-                        return self.unreached(why.join("; "), is_final, now).map(Err);
+                        return self.on_unreachable(why.join("; "), is_final, now).map(Err);
                     }
                     None => {
-                        return self.unreached(pool.timeout_message(&addrs), false, now).map(Err);
+                        return self
+                            .on_unreachable(pool.timeout_message(&addrs), false, now)
+                            .map(Err);
                     }
                 }
             }
@@ -201,16 +206,16 @@ impl<'a> Driver<'a> {
         let Reached::Send { until } = reached else { return None };
         let request = Arc::clone(self.call.request());
         let forward =
-            is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
+            is_forwarding && needs_leader(&request) && pool.forwarding().forward_next_request(now);
         let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
         let asked = {
             let deadline = self.call.deadline();
-            let mut asking = std::pin::pin!(connection.ask(&request, route, until, deadline));
+            let mut asking = std::pin::pin!(connection.request(&request, route, until, deadline));
             let (veto, mut was_sent) = (self.veto, false);
             // The request may wait for a permit. Dropping the future withdraws an unsent request.
             poll_fn(|cx| {
                 if veto.and_then(Veto::refusal).is_some() {
-                    return Poll::Ready(Asked::Late { was_sent });
+                    return Poll::Ready(RequestOutcome::TimedOut { was_sent });
                 }
                 was_sent = true;
                 asking.as_mut().poll(cx)
@@ -233,23 +238,23 @@ impl<'a> Driver<'a> {
     fn handle_outcome(
         &mut self,
         connection: &Connection,
-        asked: Asked,
+        asked: RequestOutcome,
     ) -> Option<Result<Reply, Error>> {
         let (addr, now) = (connection.addr(), clock::now());
         self.unreached_leader = None;
         match asked {
-            Asked::Answered(reply) => return self.answered(connection, reply, now),
-            Asked::Lost(Lost { was_sent, why }) => {
+            RequestOutcome::Response(reply) => return self.on_response(connection, reply, now),
+            RequestOutcome::Lost(ConnectionLost { was_sent, why }) => {
                 self.call.lost(&mut self.pool.cluster(), addr, was_sent, why.as_ref(), now);
             }
-            Asked::Late { was_sent } => {
+            RequestOutcome::TimedOut { was_sent } => {
                 self.call.unanswered(&mut self.pool.cluster(), addr, was_sent, now);
             }
         }
         None
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         connection: &Connection,
         reply: Reply,
@@ -264,16 +269,16 @@ impl<'a> Driver<'a> {
             }
             if let Some(hint) = refusal.leader.as_ref().filter(|_| refusal.code == Code::NotLeader)
             {
-                if let Some(rejection) = pool.rejection_by(&hint.addr, self.began) {
-                    if self.rejected_for(now) >= ELECTION_GRACE {
-                        return Some(Err(self.call.rejected(&pool.cluster(), rejection, now)));
+                if let Some(rejection) = pool.rejection_by(&hint.addr, self.started_at) {
+                    if self.rejection_duration(now) >= ELECTION_GRACE {
+                        return Some(Err(self.call.fail_rejected(&pool.cluster(), rejection, now)));
                     }
                     if self.may_forward {
                         // A follower on this host can identify the caller by uid, but the leader
                         // cannot.
-                        pool.forwarding().redirected(addr, hint, true, now);
+                        pool.forwarding().on_redirect(addr, hint, true, now);
                     }
-                } else if self.may_forward && pool.redirected(addr, hint, now) {
+                } else if self.may_forward && pool.on_redirect(addr, hint, now) {
                     self.unreached_leader = Some(hint.clone());
                 }
             }
@@ -282,10 +287,10 @@ impl<'a> Driver<'a> {
     }
 
     /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
-    fn unreached(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
+    fn on_unreachable(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
         match self.conclusive_rejection() {
-            Some((refusal, grace)) if self.rejected_for(now) >= grace => {
-                return Some(self.call.rejected(&self.pool.cluster(), refusal, now));
+            Some((refusal, grace)) if self.rejection_duration(now) >= grace => {
+                return Some(self.call.fail_rejected(&self.pool.cluster(), refusal, now));
             }
             Some(_) => {}
             None => self.rejected_at = None,
@@ -294,18 +299,18 @@ impl<'a> Driver<'a> {
         None
     }
 
-    fn rejected_for(&mut self, now: Moment) -> Duration {
+    fn rejection_duration(&mut self, now: Moment) -> Duration {
         now.since(*self.rejected_at.get_or_insert(now))
     }
 
     /// Returns a rejection and a time limit for retries, if enough nodes have rejected the current
     /// credentials.
     fn conclusive_rejection(&self) -> Option<(Refusal, Duration)> {
-        let nodes = match &self.only {
+        let nodes = match &self.pinned_node {
             Some(only) => vec![only.clone()],
             None => self.pool.cluster().distinct_nodes(),
         };
-        let (refusal, count, has_token) = self.pool.rejections(&nodes, self.began)?;
+        let (refusal, count, has_token) = self.pool.rejections(&nodes, self.started_at)?;
         // A service manager does not restart a rejected worker, so a worker stops only if a
         // majority rejects it.
         let request = self.call.request();
@@ -324,7 +329,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Adds the known connection failures to the error of a call that timed out.
-    fn give_up(&self, error: Error, now: Moment) -> Error {
+    fn with_dial_errors(&self, error: Error, now: Moment) -> Error {
         if self.pool.is_closed() {
             return error;
         }
@@ -333,7 +338,7 @@ impl<'a> Driver<'a> {
         {
             return Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         }
-        let faults = self.pool.faults();
+        let faults = self.pool.dial_failures();
         let mut error = error;
         let (Error::Unreachable(story)
         | Error::NoLeader(story)

@@ -54,7 +54,7 @@ impl Forwarding {
 
     /// Records a redirect from `follower` to a leader that has no open connection. `is_outside` is
     /// true if the nodes' advertised addresses seem to be unreachable from this client.
-    pub(crate) fn redirected(
+    pub(crate) fn on_redirect(
         &mut self,
         follower: &Addr,
         hint: &LeaderHint,
@@ -86,14 +86,14 @@ impl Forwarding {
         };
     }
 
-    pub(crate) fn reached_leader(&mut self) {
+    pub(crate) fn on_leader_reached(&mut self) {
         if !matches!(self, Self::Disabled) {
             *self = Self::Direct;
         }
     }
 
     /// Returns whether the next request for the leader carries `forward`, and schedules the probes.
-    pub(crate) fn next_request(&mut self, now: Moment) -> bool {
+    pub(crate) fn forward_next_request(&mut self, now: Moment) -> bool {
         let Self::Active { probe_at, .. } = self else { return false };
         let is_probe = now >= *probe_at;
         if is_probe {
@@ -110,8 +110,8 @@ mod tests {
 
     fn redirect(state: &mut Forwarding, term: u64, is_outside: bool, now_ms: u64) -> bool {
         let hint = LeaderHint { id: NodeId(term), addr: format!("n{term}:1"), term: Term(term) };
-        state.redirected(&"follower:1".into(), &hint, is_outside, Moment(now_ms));
-        state.next_request(Moment(now_ms))
+        state.on_redirect(&"follower:1".into(), &hint, is_outside, Moment(now_ms));
+        state.forward_next_request(Moment(now_ms))
     }
 
     #[test]
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn disabled_forwarding_stays_disabled() {
         let mut state = Forwarding::Disabled;
-        state.reached_leader();
+        state.on_leader_reached();
         assert!(!redirect(&mut state, 1, true, 0));
     }
 
@@ -144,7 +144,8 @@ mod tests {
     fn a_client_outside_the_network_forwards_at_once_and_probes_periodically() {
         let mut state = Forwarding::default();
         assert!(redirect(&mut state, 1, true, 0));
-        let forwarded = [4999, 5000, 5001, 10_000].map(|now| state.next_request(Moment(now)));
+        let forwarded =
+            [4999, 5000, 5001, 10_000].map(|now| state.forward_next_request(Moment(now)));
         assert_eq!(forwarded, [true, false, true, false]);
     }
 }

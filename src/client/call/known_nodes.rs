@@ -19,7 +19,7 @@ pub const SEEDS_MAX: usize = 64;
 pub const ADDRS_MAX: usize = SEEDS_MAX + NODES_MAX;
 
 /// An address that has failed is tried last for this long.
-const FAILED_LAST: Duration = Duration::from_secs(1);
+const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 
 /// The known state of a cluster, shared by all calls of one client.
 ///
@@ -35,7 +35,7 @@ pub struct Cluster {
     term: Term,
     /// The round-robin position in `nodes`.
     cursor: usize,
-    budget: Budget,
+    budget: RetryBudget,
     rng: fastrand::Rng,
 }
 
@@ -55,8 +55,8 @@ impl Node {
         Self { addr, is_seed, is_advertised: false, was_reached: false, failed_at: None }
     }
 
-    fn fails(&self, now: Moment) -> bool {
-        self.failed_at.is_some_and(|at| now.since(at) < FAILED_LAST)
+    fn has_failed_recently(&self, now: Moment) -> bool {
+        self.failed_at.is_some_and(|at| now.since(at) < FAILURE_PENALTY)
     }
 }
 
@@ -77,7 +77,7 @@ impl Cluster {
             hint: None,
             term: Term(0),
             cursor: 0,
-            budget: Budget::default(),
+            budget: RetryBudget::default(),
             rng: fastrand::Rng::with_seed(seed),
         }
     }
@@ -213,7 +213,7 @@ impl Cluster {
         for fails in [false, true] {
             for node in from.iter().chain(before) {
                 let is_placed = first == Some(&node.addr) || last == Some(&node.addr);
-                if node.fails(now) == fails && !is_placed {
+                if node.has_failed_recently(now) == fails && !is_placed {
                     order.push(node.addr.clone());
                 }
             }
@@ -228,13 +228,13 @@ impl Cluster {
     }
 
     /// Spends one retry from the budget. Returns `false` if the budget is exhausted.
-    pub(crate) fn may_repeat(&mut self, now: Moment) -> bool {
+    pub(crate) fn try_spend_retry(&mut self, now: Moment) -> bool {
         self.budget.try_withdraw(now)
     }
 }
 
 /// The cost of one retry.
-const BUDGET_PER_REPEAT: u64 = 100;
+const BUDGET_PER_RETRY: u64 = 100;
 
 /// Credit earned per call. In the long run, this allows one retry for every five calls.
 const BUDGET_PER_CALL: u64 = 20;
@@ -244,33 +244,33 @@ const BUDGET_PER_CALL: u64 = 20;
 const BUDGET_PER_MS: u64 = 10;
 
 /// The initial and maximum budget: 1000 retries.
-const BUDGET_MAX: u64 = 1000 * BUDGET_PER_REPEAT;
+const BUDGET_MAX: u64 = 1000 * BUDGET_PER_RETRY;
 
 /// Limits the retry load on a struggling cluster. When the budget is exhausted, calls back off for
 /// longer, but still fail only at their deadline.
 #[derive(Debug)]
-struct Budget {
-    left: u64,
-    at: Moment,
+struct RetryBudget {
+    balance: u64,
+    refilled_at: Moment,
 }
 
-impl Default for Budget {
+impl Default for RetryBudget {
     fn default() -> Self {
-        Self { left: BUDGET_MAX, at: Moment(0) }
+        Self { balance: BUDGET_MAX, refilled_at: Moment(0) }
     }
 }
 
-impl Budget {
+impl RetryBudget {
     fn deposit(&mut self, amount: u64) {
-        self.left = self.left.saturating_add(amount).min(BUDGET_MAX);
+        self.balance = self.balance.saturating_add(amount).min(BUDGET_MAX);
     }
 
     fn try_withdraw(&mut self, now: Moment) -> bool {
-        let elapsed_ms = now.0.saturating_sub(self.at.0);
-        self.at = self.at.max(now);
+        let elapsed_ms = now.0.saturating_sub(self.refilled_at.0);
+        self.refilled_at = self.refilled_at.max(now);
         self.deposit(elapsed_ms.saturating_mul(BUDGET_PER_MS));
-        let Some(left) = self.left.checked_sub(BUDGET_PER_REPEAT) else { return false };
-        self.left = left;
+        let Some(left) = self.balance.checked_sub(BUDGET_PER_RETRY) else { return false };
+        self.balance = left;
         true
     }
 }
@@ -378,7 +378,7 @@ mod tests {
 
     #[test]
     fn budget_used_up_comes_back_with_time_and_calls() {
-        let mut budget = Budget::default();
+        let mut budget = RetryBudget::default();
         assert!((0..1000).all(|_| budget.try_withdraw(Moment(0))));
         assert!(!budget.try_withdraw(Moment(9)));
         assert!(budget.try_withdraw(Moment(10)));

@@ -1,6 +1,6 @@
 //! Describes each [`Request`] in words, and lists the responses that are valid for it.
 
-use crate::client::error::name_jobs;
+use crate::client::error::format_job_ids;
 use crate::jobs::job::NewJob;
 use crate::wire::calls::AnsweredBy;
 use crate::wire::message::{Refusal, Reply, Request, Submitted, WAIT_MS_MAX};
@@ -15,17 +15,17 @@ pub(crate) fn wait_ms(request: &Request) -> Option<u64> {
 }
 
 /// Returns whether `reply` has the right type for `request` and a result for each item.
-pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
+pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
     match (request, reply) {
         (_, Reply::Refused(_)) => true,
-        (Request::By { request, .. }, reply) => expects(request, reply),
-        (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => expects(read, reply),
+        (Request::By { request, .. }, reply) => is_valid_reply(request, reply),
+        (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => is_valid_reply(read, reply),
         (Request::ReadAt { read, .. }, Reply::Explained(_) | Reply::ExplainedInDetail(_)) => {
-            expects(read, reply)
+            is_valid_reply(read, reply)
         }
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
-        (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_of(job, submitted),
+        (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_reply_for(job, submitted),
         (Request::GetJob { id } | Request::GetJobRecord { id, .. }, Reply::Job(job)) => {
             *id == job.id
         }
@@ -36,7 +36,7 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {
-                    result.as_ref().map_or(true, |submitted| is_of(job, submitted))
+                    result.as_ref().map_or(true, |submitted| is_reply_for(job, submitted))
                 })
         }
         (Request::SubmitAtomic(jobs), Reply::SubmittedBatch(results)) => {
@@ -64,7 +64,7 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
 
 /// Returns whether `submitted` is a response for `job`. If the job has a unique key, the response
 /// may contain another job's id.
-fn is_of(job: &NewJob, submitted: &Submitted) -> bool {
+fn is_reply_for(job: &NewJob, submitted: &Submitted) -> bool {
     let is_unique = job.options.as_ref().is_some_and(|options| options.unique.is_some());
     submitted.id == job.id || is_unique && !submitted.created
 }
@@ -91,7 +91,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::TransferLeadership { to: Some(to) } => to.to_string(),
         other => match other.jobs().as_slice() {
             [] => return words.into(),
-            ids => name_jobs(ids),
+            ids => format_job_ids(ids),
         },
     };
     format!("{words} {about}")

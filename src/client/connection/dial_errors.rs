@@ -15,7 +15,7 @@ use crate::jobs::access::Secret;
 use crate::wire::message::Refusal;
 
 /// How long a failure is remembered.
-const REMEMBERED: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// Minimum time between two warnings about one address.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -50,19 +50,19 @@ impl DialError {
 
 /// The latest failure of each address, for at most [`ADDRS_MAX`] addresses.
 #[derive(Debug, Default)]
-pub(crate) struct DialFaults(BTreeMap<Addr, Fault>);
+pub(crate) struct DialFailures(BTreeMap<Addr, DialFailure>);
 
 #[derive(Debug)]
-struct Fault {
+struct DialFailure {
     error: DialError,
     at: Moment,
     warned_at: Option<Moment>,
 }
 
-impl DialFaults {
+impl DialFailures {
     /// Records a failure and returns whether to log a warning. A recent TLS failure is kept,
     /// because it explains more than a later timeout or refused connection.
-    pub(crate) fn failed(&mut self, addr: &Addr, error: &DialError, now: Moment) -> bool {
+    pub(crate) fn record_failure(&mut self, addr: &Addr, error: &DialError, now: Moment) -> bool {
         let is_tls = self.get(addr, now).is_some_and(|known| known.kind == DialErrorKind::Tls);
         if is_tls && error.kind == DialErrorKind::Unreachable {
             return false;
@@ -75,16 +75,16 @@ impl DialFaults {
             self.0.pop_first();
         }
         let warned_at = if warns { Some(now) } else { warned_at };
-        self.0.insert(addr.clone(), Fault { error: error.clone(), at: now, warned_at });
+        self.0.insert(addr.clone(), DialFailure { error: error.clone(), at: now, warned_at });
         warns
     }
 
-    pub(crate) fn connected(&mut self, addr: &Addr) {
+    pub(crate) fn record_success(&mut self, addr: &Addr) {
         self.0.remove(addr);
     }
 
     pub(crate) fn get(&self, addr: &str, now: Moment) -> Option<&DialError> {
-        self.0.get(addr).filter(|fault| now.since(fault.at) < REMEMBERED).map(|fault| &fault.error)
+        self.0.get(addr).filter(|fault| now.since(fault.at) < FAILURE_TTL).map(|fault| &fault.error)
     }
 
     /// Returns the rejection if the node at `addr` rejected `token` in its latest response.
@@ -119,16 +119,16 @@ mod tests {
 
     #[test]
     fn a_tls_failure_outlasts_a_timeout_and_is_logged_once_a_minute() {
-        let (mut faults, addr) = (DialFaults::default(), Addr::from("n1:1"));
+        let (mut faults, addr) = (DialFailures::default(), Addr::from("n1:1"));
         let tls = DialError::new(&addr, DialErrorKind::Tls, "expired");
         let timeout = DialError::new(&addr, DialErrorKind::Unreachable, "timeout");
-        assert!(faults.failed(&addr, &tls, Moment(0)));
-        assert!(!faults.failed(&addr, &timeout, Moment(1)));
+        assert!(faults.record_failure(&addr, &tls, Moment(0)));
+        assert!(!faults.record_failure(&addr, &timeout, Moment(1)));
         assert_eq!(faults.causes(Moment(9_999)), ["n1:1: expired"]);
         assert!(faults.causes(Moment(10_000)).is_empty());
-        assert!(!faults.failed(&addr, &tls, Moment(59_999)));
-        assert!(faults.failed(&addr, &tls, Moment(60_000)));
-        faults.connected(&addr);
+        assert!(!faults.record_failure(&addr, &tls, Moment(59_999)));
+        assert!(faults.record_failure(&addr, &tls, Moment(60_000)));
+        faults.record_success(&addr);
         assert!(faults.causes(Moment(60_000)).is_empty());
     }
 }

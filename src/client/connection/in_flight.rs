@@ -21,7 +21,7 @@ use crate::client::clock;
 use crate::client::connection::merging::{self, MERGED_IN_FLIGHT_MAX};
 use crate::client::connection::pacing::{Pacer, Permit};
 use crate::client::connection::write_buffer::WriteBuffer;
-use crate::client::connection::{Asked, Route};
+use crate::client::connection::{RequestOutcome, Route};
 use crate::client::moment::Moment;
 use crate::transport::stream::Stream;
 use crate::wire::frame::{Frame, FrameError};
@@ -45,7 +45,7 @@ const PACING_MAX: Duration = Duration::from_millis(500);
 
 /// A request whose connection broke before the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lost {
+pub(crate) struct ConnectionLost {
     /// At least part of the request was written, so it may have taken effect.
     pub(crate) was_sent: bool,
     pub(crate) why: Arc<str>,
@@ -55,8 +55,8 @@ pub(crate) struct Lost {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     /// The caller decodes the frame, so that a large response does not delay the others.
-    Answered(Frame),
-    Ended(Asked),
+    Response(Frame),
+    Ended(RequestOutcome),
 }
 
 /// State shared by the connection's task and all callers.
@@ -67,12 +67,12 @@ pub(crate) struct Shared {
     socket: Stream,
     /// A channel used as a semaphore. Each request in flight adds one message. Callers wait while
     /// the channel is full.
-    places: Sender<()>,
-    taken: Receiver<()>,
+    permit_sender: Sender<()>,
+    permit_receiver: Receiver<()>,
     /// See [`Shared::pace_proposal`]. Never lock `state` while the pacer is locked.
     proposals: Pacer,
     /// Bytes written since the last frame from the node.
-    unanswered_bytes: AtomicU64,
+    bytes_since_response: AtomicU64,
     /// The socket was full, and has since accepted bytes.
     has_drained: AtomicBool,
     /// Wakes the connection's task.
@@ -85,10 +85,10 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct State {
     last_corr: u32,
-    waiting: BTreeMap<u32, Waiting>,
-    /// Requests to write. Bounded by `places`, plus one ping.
+    waiting: BTreeMap<u32, PendingRequest>,
+    /// Requests to write. Bounded by `permit_sender`, plus one ping.
     outbox: VecDeque<Outgoing>,
-    /// The sum of [`Waiting::merged`].
+    /// The sum of [`PendingRequest::merged`].
     merged: usize,
     writer: Writer,
     /// The latest responses went to several callers, which will probably send requests together.
@@ -110,7 +110,7 @@ impl State {
         std::mem::replace(&mut self.next_check_at, next_check_at) != next_check_at
     }
 
-    fn remove(&mut self, corr: u32) -> Option<Waiting> {
+    fn remove(&mut self, corr: u32) -> Option<PendingRequest> {
         let waiting = self.waiting.remove(&corr)?;
         self.merged -= waiting.merged;
         Some(waiting)
@@ -121,7 +121,7 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Writer {
     /// There is nothing to write.
-    Nobody,
+    Idle,
     /// A caller is writing, without blocking.
     Caller,
     /// The task has been woken to write.
@@ -130,7 +130,7 @@ enum Writer {
 
 /// A request that is queued or awaits its response.
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequest {
     was_sent: bool,
     /// One caller, or one for each job of a merged batch.
     callers: Vec<Caller>,
@@ -145,17 +145,17 @@ struct Caller {
     deadline: Moment,
     /// `None` after a timeout. The request keeps its permit until the response arrives, because the
     /// node is still counting the request.
-    answer: Option<oneshot::Sender<Outcome>>,
+    responder: Option<oneshot::Sender<Outcome>>,
 }
 
 impl Caller {
     fn is_waiting(&self) -> bool {
-        self.answer.as_ref().is_some_and(|answer| !answer.is_canceled())
+        self.responder.as_ref().is_some_and(|answer| !answer.is_canceled())
     }
 
     /// Does nothing if the caller has timed out or was dropped.
     fn finish(self, outcome: Outcome) {
-        let _gone = self.answer.is_none_or(|answer| answer.send(outcome).is_err());
+        let _gone = self.responder.is_none_or(|answer| answer.send(outcome).is_err());
     }
 }
 
@@ -164,7 +164,7 @@ impl Caller {
 #[derive(Debug)]
 struct Outgoing {
     corr: u32,
-    /// The request of each caller in [`Waiting::callers`].
+    /// The request of each caller in [`PendingRequest::callers`].
     requests: Vec<Arc<Request>>,
     route: Route,
 }
@@ -179,13 +179,13 @@ impl Shared {
         // Cap the node's limit at the client's own limit, because this value also bounds the
         // client's memory.
         let places_max = welcome.in_flight_max.clamp(1, IN_FLIGHT_MAX);
-        let (places, taken) = bounded(usize::try_from(places_max).unwrap_or(1));
+        let (permit_sender, permit_receiver) = bounded(usize::try_from(places_max).unwrap_or(1));
         let state = State {
             last_corr: 0,
             waiting: BTreeMap::new(),
             outbox: VecDeque::new(),
             merged: 0,
-            writer: Writer::Nobody,
+            writer: Writer::Idle,
             expects_burst: false,
             next_check_at: None,
             broken: None,
@@ -195,10 +195,10 @@ impl Shared {
             welcome,
             out: Mutex::new(WriteBuffer::new(socket.clone(), frame_bytes_max)),
             socket,
-            places,
-            taken,
+            permit_sender,
+            permit_receiver,
             proposals: Pacer::new(PROPOSALS_IN_FLIGHT),
-            unanswered_bytes: AtomicU64::new(0),
+            bytes_since_response: AtomicU64::new(0),
             has_drained: AtomicBool::new(false),
             task: AtomicWaker::new(),
             state: Mutex::new(state),
@@ -212,12 +212,14 @@ impl Shared {
 
     /// Acquires an in-flight permit. Returns `Some(false)` if the connection is broken, and `None`
     /// on timeout.
-    pub(crate) async fn place(&self, until: Moment) -> Option<bool> {
-        if self.places.try_send(()).is_ok() {
+    pub(crate) async fn acquire_permit(&self, until: Moment) -> Option<bool> {
+        if self.permit_sender.try_send(()).is_ok() {
             return Some(true);
         }
         // Boxed, because every call copies its future and few calls get here.
-        Box::pin(clock::within(until, self.places.send(()))).await.map(|sent| sent.is_ok())
+        Box::pin(clock::timeout_at(until, self.permit_sender.send(())))
+            .await
+            .map(|sent| sent.is_ok())
     }
 
     /// Waits briefly until the number of proposals in flight is below the leader's limit. Waiting
@@ -238,14 +240,14 @@ impl Shared {
     }
 
     /// Releases an in-flight permit.
-    fn leave(&self) {
-        let _none_taken = self.taken.try_recv().is_err();
+    fn release_permit(&self) {
+        let _none_taken = self.permit_receiver.try_recv().is_err();
     }
 
     /// Returns the error for a request that could not be queued.
-    pub(crate) fn not_sent(&self) -> Lost {
+    pub(crate) fn not_sent_error(&self) -> ConnectionLost {
         let why = self.state().broken.clone().unwrap_or_else(|| Arc::from("it is closed"));
-        Lost { was_sent: false, why }
+        ConnectionLost { was_sent: false, why }
     }
 
     /// Adds a submit to the last queued request if possible, and returns a receiver for the
@@ -266,7 +268,7 @@ impl Shared {
         let waiting = state.waiting.get_mut(&last.corr)?;
         let (answer, received) = oneshot::channel();
         last.requests.push(Arc::clone(request));
-        waiting.callers.push(Caller { until, deadline: until, answer: Some(answer) });
+        waiting.callers.push(Caller { until, deadline: until, responder: Some(answer) });
         waiting.merged += 1;
         state.merged += 1;
         let is_sooner = state.schedule_check(until);
@@ -284,29 +286,29 @@ impl Shared {
         route: Route,
         until: Moment,
         deadline: Moment,
-    ) -> Result<oneshot::Receiver<Outcome>, Lost> {
+    ) -> Result<oneshot::Receiver<Outcome>, ConnectionLost> {
         let (answer, received) = oneshot::channel();
         let mut state = self.state();
         if let Some(why) = state.broken.clone() {
-            return Err(Lost { was_sent: false, why });
+            return Err(ConnectionLost { was_sent: false, why });
         }
         let corr = free_corr(&state);
         state.last_corr = corr;
-        let callers = vec![Caller { until, deadline, answer: Some(answer) }];
-        state.waiting.insert(corr, Waiting { was_sent: false, callers, merged: 0 });
+        let callers = vec![Caller { until, deadline, responder: Some(answer) }];
+        state.waiting.insert(corr, PendingRequest { was_sent: false, callers, merged: 0 });
         state.outbox.push_back(Outgoing { corr, requests: vec![Arc::clone(request)], route });
         let is_sooner = state.schedule_check(until);
         let former = state.writer;
-        if former == Writer::Nobody {
+        if former == Writer::Idle {
             let is_alone = state.waiting.len() == 1 && !state.expects_burst;
             state.writer = if is_alone { Writer::Caller } else { Writer::Task };
         }
         let writer = state.writer;
         drop(state);
-        if former == Writer::Nobody && writer == Writer::Caller {
+        if former == Writer::Idle && writer == Writer::Caller {
             self.write_once();
         }
-        if is_sooner || former == Writer::Nobody && writer == Writer::Task {
+        if is_sooner || former == Writer::Idle && writer == Writer::Task {
             self.task.wake();
         }
         Ok(received)
@@ -325,10 +327,10 @@ impl Shared {
             state.merged = 0;
             std::mem::take(&mut state.waiting)
         };
-        self.places.close();
+        self.permit_sender.close();
         self.proposals.close();
-        for Waiting { was_sent, callers, .. } in waiting.into_values() {
-            lose(callers, &Lost { was_sent, why: Arc::clone(&why) });
+        for PendingRequest { was_sent, callers, .. } in waiting.into_values() {
+            fail_callers(callers, &ConnectionLost { was_sent, why: Arc::clone(&why) });
         }
         if let Err(error) = self.socket.socket().shutdown(Shutdown::Both) {
             log::trace!("closing the connection to {}: {error}", self.addr);
@@ -367,9 +369,9 @@ impl Shared {
         }
         drop(state);
         for (callers, frame) in answered {
-            self.leave();
+            self.release_permit();
             match <[Caller; 1]>::try_from(callers) {
-                Ok([caller]) => caller.finish(Outcome::Answered(frame)),
+                Ok([caller]) => caller.finish(Outcome::Response(frame)),
                 Err(callers) => self.deliver_merged(callers, &frame),
             }
         }
@@ -383,19 +385,22 @@ impl Shared {
         match replies {
             Ok(replies) => {
                 for (caller, reply) in callers.into_iter().zip(replies) {
-                    caller.finish(Outcome::Ended(Asked::Answered(reply)));
+                    caller.finish(Outcome::Ended(RequestOutcome::Response(reply)));
                 }
             }
-            Err(lost) => lose(callers, &lost),
+            Err(lost) => fail_callers(callers, &lost),
         }
     }
 
-    pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, Lost> {
+    pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, ConnectionLost> {
         Reply::decode_from_node(frame).map_err(|error| self.invalid_response(error))
     }
 
-    fn invalid_response(&self, why: impl Display) -> Lost {
-        Lost { was_sent: true, why: format!("invalid response from {}: {why}", self.addr).into() }
+    fn invalid_response(&self, why: impl Display) -> ConnectionLost {
+        ConnectionLost {
+            was_sent: true,
+            why: format!("invalid response from {}: {why}", self.addr).into(),
+        }
     }
 
     pub(crate) fn next_check_at(&self) -> Option<Moment> {
@@ -409,12 +414,12 @@ impl Shared {
         let mut state = self.state();
         let (overdue, paced_until) = self.proposals.expire(now);
         let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
-        for Waiting { was_sent, callers, .. } in state.waiting.values_mut() {
-            for caller in callers.iter_mut().filter(|caller| caller.answer.is_some()) {
+        for PendingRequest { was_sent, callers, .. } in state.waiting.values_mut() {
+            for caller in callers.iter_mut().filter(|caller| caller.responder.is_some()) {
                 let is_extended = is_in_transit && caller.until <= now;
                 let until = if is_extended { caller.deadline } else { caller.until };
                 if until <= now {
-                    late.extend(caller.answer.take().map(|answer| (answer, *was_sent)));
+                    late.extend(caller.responder.take().map(|answer| (answer, *was_sent)));
                 } else {
                     next_check_at = next_check_at.min(until);
                 }
@@ -426,14 +431,14 @@ impl Shared {
         drop(state);
         drop(overdue);
         for (answer, was_sent) in late {
-            let _gone = answer.send(Outcome::Ended(Asked::Late { was_sent })).is_err();
+            let _gone = answer.send(Outcome::Ended(RequestOutcome::TimedOut { was_sent })).is_err();
         }
         next_check_at
     }
 
     /// Records that the node sent a frame.
     pub(crate) fn record_frame(&self) {
-        self.unanswered_bytes.store(0, Ordering::Relaxed);
+        self.bytes_since_response.store(0, Ordering::Relaxed);
     }
 
     /// Returns whether the node has acknowledged bytes that filled the socket, since the last call.
@@ -444,7 +449,7 @@ impl Shared {
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
     /// bytes sent since the node last responded.
     pub(crate) fn extra_silence_steps(&self) -> u64 {
-        self.unanswered_bytes.load(Ordering::Relaxed) / BYTES_PER_STEP
+        self.bytes_since_response.load(Ordering::Relaxed) / BYTES_PER_STEP
     }
 
     /// Queues a ping. Only the connection's task calls this method, and the task then writes the
@@ -455,9 +460,9 @@ impl Shared {
         state.outbox.push_front(Outgoing {
             corr: PING_CORR,
             requests: vec![Arc::new(Request::Ping)],
-            route: Route::Alone,
+            route: Route::Direct,
         });
-        if state.writer == Writer::Nobody {
+        if state.writer == Writer::Idle {
             state.writer = Writer::Task;
         }
     }
@@ -466,7 +471,7 @@ impl Shared {
     /// connection's task.
     fn write_once(&self) {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
-        self.fill(&mut out);
+        self.fill_buffer(&mut out);
         // Use a no-op waker: the task waits for the socket to become writable.
         let context = &mut Context::from_waker(noop_waker_ref());
         let written = out.write(context);
@@ -474,7 +479,7 @@ impl Shared {
         drop(out);
         let mut state = self.state();
         let is_done = is_done && state.outbox.is_empty();
-        state.writer = if is_done { Writer::Nobody } else { Writer::Task };
+        state.writer = if is_done { Writer::Idle } else { Writer::Task };
         drop(state);
         match written {
             Poll::Ready(Err(error)) => self.fail(&error.to_string()),
@@ -485,13 +490,13 @@ impl Shared {
 
     /// Writes until the outbox is empty or the socket is full, and returns any socket error. Does
     /// nothing unless the connection's task is the current writer.
-    pub(crate) fn write_on(&self, context: &mut Context<'_>) -> Option<String> {
+    pub(crate) fn write_pending(&self, context: &mut Context<'_>) -> Option<String> {
         if self.state().writer != Writer::Task {
             return None;
         }
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
-            self.fill(&mut out);
+            self.fill_buffer(&mut out);
             if out.is_empty() {
                 match out.flush(context) {
                     Poll::Ready(Ok(())) => {}
@@ -500,7 +505,7 @@ impl Shared {
                 }
                 let mut state = self.state();
                 if state.outbox.is_empty() {
-                    state.writer = Writer::Nobody;
+                    state.writer = Writer::Idle;
                     return None;
                 }
                 continue;
@@ -515,15 +520,17 @@ impl Shared {
     }
 
     /// Encodes queued requests while the buffer has room.
-    fn fill(&self, out: &mut WriteBuffer) {
+    fn fill_buffer(&self, out: &mut WriteBuffer) {
         while out.has_room() {
-            let Some(Outgoing { corr, requests, route }) = self.next_out() else { return };
+            let Some(Outgoing { corr, requests, route }) = self.pop_outgoing() else { return };
             match out.push(corr, &requests, route) {
-                Ok(bytes) => _ = self.unanswered_bytes.fetch_add(bytes as u64, Ordering::Relaxed),
+                Ok(bytes) => {
+                    _ = self.bytes_since_response.fetch_add(bytes as u64, Ordering::Relaxed)
+                }
                 Err(error) => {
                     // Nothing was written, so the connection is still usable.
                     log::warn!("cannot encode a request for {}: {error}", self.addr);
-                    self.deliver(std::iter::once(refused(corr, &error)));
+                    self.deliver(std::iter::once(oversized_rejection(corr, &error)));
                 }
             }
         }
@@ -531,7 +538,7 @@ impl Shared {
 
     /// Pops the next request and marks it as sent. Omits the requests of callers that are gone,
     /// because their timeouts have already reported those requests as unsent.
-    fn next_out(&self) -> Option<Outgoing> {
+    fn pop_outgoing(&self) -> Option<Outgoing> {
         loop {
             let mut state = self.state();
             let mut next = state.outbox.pop_front()?;
@@ -549,15 +556,15 @@ impl Shared {
                 }
                 state.remove(next.corr);
                 drop(state);
-                self.leave();
+                self.release_permit();
             }
         }
     }
 }
 
-fn lose(callers: Vec<Caller>, lost: &Lost) {
+fn fail_callers(callers: Vec<Caller>, lost: &ConnectionLost) {
     for caller in callers {
-        caller.finish(Outcome::Ended(Asked::Lost(lost.clone())));
+        caller.finish(Outcome::Ended(RequestOutcome::Lost(lost.clone())));
     }
 }
 
@@ -574,7 +581,7 @@ fn free_corr(state: &State) -> u32 {
 }
 
 /// Builds the rejection that a node would send for an oversized request.
-fn refused(corr: u32, error: &FrameError) -> Frame {
+fn oversized_rejection(corr: u32, error: &FrameError) -> Frame {
     Reply::Refused(Refusal::invalid(format!("cannot send the request: {error}"))).to_frame(corr)
 }
 
@@ -612,10 +619,10 @@ mod tests {
         let (shared, request) = (connect(&node), Arc::new(Request::ListWorkers));
         let direct_writes = [1, 2, 2, 1, 1].map(|callers| {
             let never = Moment::NEVER;
-            let enqueue = |_| shared.enqueue(&request, Route::Alone, never, never).unwrap();
+            let enqueue = |_| shared.enqueue(&request, Route::Direct, never, never).unwrap();
             let _outcomes: Vec<_> = (0..callers).map(enqueue).collect();
             let written = callers - shared.state().outbox.len();
-            assert_eq!(shared.write_on(&mut Context::from_waker(Waker::noop())), None);
+            assert_eq!(shared.write_pending(&mut Context::from_waker(Waker::noop())), None);
             assert!(shared.state().outbox.is_empty());
             let sent: Vec<u32> = shared.state().waiting.keys().copied().collect();
             shared.deliver(sent.into_iter().map(|corr| Reply::Workers(Vec::new()).to_frame(corr)));

@@ -30,7 +30,7 @@ use tokio_util::codec::Encoder;
 use crate::client::call::known_nodes::{Addr, Cluster};
 use crate::client::clock;
 use crate::client::connection::dial_errors::{DialError, DialErrorKind};
-use crate::client::connection::in_flight::{Lost, Outcome, Shared};
+use crate::client::connection::in_flight::{ConnectionLost, Outcome, Shared};
 use crate::client::credentials::Credential;
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
@@ -75,7 +75,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNSENT_BYTES_MAX: u32 = 32 << 10;
 
-const HANDSHAKE_CUT: &str = "the node closed the connection during the handshake";
+const HANDSHAKE_CLOSED: &str = "the node closed the connection during the handshake";
 
 /// How a client connects to nodes.
 #[derive(Debug)]
@@ -90,12 +90,12 @@ pub(crate) struct Settings {
 
 /// The outcome of a request on a connection.
 #[derive(Debug)]
-pub(crate) enum Asked {
-    Answered(Reply),
+pub(crate) enum RequestOutcome {
+    Response(Reply),
     /// The connection broke, or the response could not be decoded.
-    Lost(Lost),
+    Lost(ConnectionLost),
     /// The request timed out.
-    Late {
+    TimedOut {
         /// At least part of the request was written, so it may have taken effect.
         was_sent: bool,
     },
@@ -105,7 +105,7 @@ pub(crate) enum Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// In its own frame.
-    Alone,
+    Direct,
     /// In its own frame, which a follower relays to the leader.
     Forwarded,
     /// In one batch with concurrent submits, if the request is a suitable submit.
@@ -150,7 +150,8 @@ impl Connection {
         let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
         let is_tls_failure = &AtomicBool::new(false);
         let greeted = reach(names, addr, patience, |at| async move {
-            match timeout(patience, greet(at, hello, tls.map(|tls| (tls, host)), *local_auth)).await
+            match timeout(patience, handshake(at, hello, tls.map(|tls| (tls, host)), *local_auth))
+                .await
             {
                 Ok(greeted) => greeted.map_err(|error| match tls_failure::describe(&error) {
                     Some(why) => {
@@ -195,7 +196,7 @@ impl Connection {
         frames.codec.set_body_bytes_max(frame_bytes_max);
         let socket = frames.stream.clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
-        tasks::spawn(drive(Arc::clone(&shared), cluster, frames));
+        tasks::spawn(drive_connection(Arc::clone(&shared), cluster, frames));
         Ok(Self { handle: Arc::new(Handle { shared, token, round_trip }) })
     }
 
@@ -223,7 +224,10 @@ impl Connection {
     /// Pings the node, and returns whether there is no response one round trip after `until`.
     pub(crate) async fn is_silent(&self, until: Moment) -> bool {
         let (ping, until) = (Arc::new(Request::Ping), until.after(self.handle.round_trip));
-        !matches!(self.ask(&ping, Route::Alone, until, until).await, Asked::Answered(_))
+        !matches!(
+            self.request(&ping, Route::Direct, until, until).await,
+            RequestOutcome::Response(_)
+        )
     }
 
     /// Returns the cluster's level at the time when the connection was opened.
@@ -239,13 +243,13 @@ impl Connection {
 
     /// Acquires a permit, sends a request, and waits for the response until `until`. While a large
     /// frame is in transit, the wait may last until `deadline`. Safe to cancel.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         request: &Arc<Request>,
         route: Route,
         until: Moment,
         deadline: Moment,
-    ) -> Asked {
+    ) -> RequestOutcome {
         let shared = &self.handle.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
@@ -256,7 +260,7 @@ impl Connection {
                 shared.addr
             );
             let refusal = Refusal::new(Code::FailedPrecondition, text);
-            return Asked::Answered(Reply::Refused(refusal));
+            return RequestOutcome::Response(Reply::Refused(refusal));
         }
         let is_proposal = request.call().lane == Lane::Proposals;
         // A submit that will be merged waits for a permit too, so that it overtakes no other.
@@ -269,26 +273,27 @@ impl Connection {
                 outcome
             }
             None => {
-                match shared.place(until).await {
+                match shared.acquire_permit(until).await {
                     Some(true) => {}
-                    Some(false) => return Asked::Lost(shared.not_sent()),
-                    None => return Asked::Late { was_sent: false },
+                    Some(false) => return RequestOutcome::Lost(shared.not_sent_error()),
+                    None => return RequestOutcome::TimedOut { was_sent: false },
                 }
                 // Do not await before `enqueue`: a cancellation there would leak the place.
                 match shared.enqueue(request, route, until, deadline) {
                     Ok(outcome) => outcome,
-                    Err(lost) => return Asked::Lost(lost),
+                    Err(lost) => return RequestOutcome::Lost(lost),
                 }
             }
         };
         match outcome.await {
-            Ok(Outcome::Answered(frame)) => {
-                shared.decode(&frame).map_or_else(Asked::Lost, Asked::Answered)
+            Ok(Outcome::Response(frame)) => {
+                shared.decode(&frame).map_or_else(RequestOutcome::Lost, RequestOutcome::Response)
             }
             Ok(Outcome::Ended(asked)) => asked,
-            Err(_canceled) => {
-                Asked::Lost(Lost { was_sent: true, why: "the connection ended".into() })
-            }
+            Err(_canceled) => RequestOutcome::Lost(ConnectionLost {
+                was_sent: true,
+                why: "the connection ended".into(),
+            }),
         }
     }
 }
@@ -307,7 +312,7 @@ impl Reader {
 }
 
 /// Connects, sends `HELLO` and reads the response. Also returns the round trip.
-async fn greet(
+async fn handshake(
     addr: SocketAddr,
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
@@ -320,10 +325,10 @@ async fn greet(
     {
         log::debug!("cannot limit the unsent bytes for {addr}: {error}");
     }
-    let _proof = local_auth.then(|| prove(socket.socket())).flatten();
+    let _proof = local_auth.then(|| local_auth_proof(socket.socket())).flatten();
     let in_words = |error: io::Error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
-        if is_end { io::Error::other(HANDSHAKE_CUT) } else { error }
+        if is_end { io::Error::other(HANDSHAKE_CLOSED) } else { error }
     };
     // Never send a token to another host in plaintext.
     let is_read = !is_here(addr) && socket.plain().is_some();
@@ -346,18 +351,18 @@ async fn greet(
     let buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
     let mut frames = Reader { stream: socket, buffer, codec };
     let frame = poll_fn(|context| frames.poll_next(context)).await.map_err(io::Error::other)?;
-    let frame = frame.ok_or_else(|| io::Error::other(HANDSHAKE_CUT))?;
+    let frame = frame.ok_or_else(|| io::Error::other(HANDSHAKE_CLOSED))?;
     let greeting = Greeting::from_frame(&frame).map_err(io::Error::other)?;
     Ok((frames, greeting, clock::now().since(sent).min(ROUND_TRIP_MAX)))
 }
 
 /// Creates a local authentication proof. Keep the proof alive until the node has responded.
-pub(crate) fn prove(socket: &TcpStream) -> Option<Proof> {
+pub(crate) fn local_auth_proof(socket: &TcpStream) -> Option<Proof> {
     local_auth::prove(socket.local_addr().ok()?, socket.peer_addr().ok()?)
 }
 
 /// Serves a connection until it closes.
-async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader) {
+async fn drive_connection(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader) {
     let mut driver = Driver {
         shared: Arc::clone(&shared),
         cluster,
@@ -369,7 +374,7 @@ async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader
         is_parked: true,
         timer: None,
     };
-    let why = poll_fn(|context| driver.turn(context)).await;
+    let why = poll_fn(|context| driver.poll_connection(context)).await;
     shared.fail(&why);
 }
 
@@ -394,29 +399,31 @@ struct Driver {
 
 impl Driver {
     /// Does all ready work. Completes with the reason when the connection ends.
-    fn turn(&mut self, context: &mut Context<'_>) -> Poll<String> {
+    fn poll_connection(&mut self, context: &mut Context<'_>) -> Poll<String> {
         self.shared.register(context.waker());
         let buffered = self.frames.buffer.len();
         let end = self.read(context);
         if !self.received.is_empty() {
-            self.end_silence();
+            self.reset_silence();
             self.shared.record_frame();
             self.shared.deliver(self.received.drain(..));
             if self.sending_until != Moment(0) && self.shared.is_idle() {
                 self.sending_until = Moment(0);
             }
         } else if self.frames.buffer.len() != buffered {
-            self.end_silence();
+            self.reset_silence();
         }
-        let end = end.or_else(|| self.watch(context)).or_else(|| self.shared.write_on(context));
+        let end = end
+            .or_else(|| self.poll_timers(context))
+            .or_else(|| self.shared.write_pending(context));
         if self.shared.take_drained() {
             self.sending_until = clock::now().after(SILENCE_STEP.saturating_mul(SILENCE_STEPS_MAX));
-            self.end_silence();
+            self.reset_silence();
         }
         end.map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn end_silence(&mut self) {
+    fn reset_silence(&mut self) {
         self.silent_steps = 0;
         self.step_at = clock::now().after(SILENCE_STEP);
     }
@@ -430,7 +437,7 @@ impl Driver {
                     return Some(reject.map_or_else(|error| error.to_string(), |no| no.message));
                 }
                 Some(Ok(frame)) if frame.kind == kind::NODES => {
-                    self.listed(&frame);
+                    self.record_node_list(&frame);
                     // The frame shows that the node is alive, but is not a response to any request.
                     self.received.push(Frame { corr: 0, ..frame });
                 }
@@ -446,7 +453,7 @@ impl Driver {
         None
     }
 
-    fn listed(&self, frame: &Frame) {
+    fn record_node_list(&self, frame: &Frame) {
         match Nodes::from_frame(frame) {
             Ok(Nodes { leader, nodes }) => {
                 let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
@@ -457,7 +464,7 @@ impl Driver {
     }
 
     /// Handles expired timers. Returns the reason if the node is considered dead.
-    fn watch(&mut self, context: &mut Context<'_>) -> Option<String> {
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Option<String> {
         loop {
             let next_check_at = self.shared.next_check_at()?;
             let timer = match self.timer.take().filter(|(end, _)| *end == next_check_at) {
@@ -476,7 +483,7 @@ impl Driver {
                 self.silent_steps = 0;
             } else if now >= self.step_at {
                 self.step_at = now.after(SILENCE_STEP);
-                if let Some(silence) = self.silence() {
+                if let Some(silence) = self.count_silence() {
                     return Some(silence);
                 }
             }
@@ -487,7 +494,7 @@ impl Driver {
 
     /// Counts one interval of silence if a response is outstanding. Returns an error message when
     /// the count reaches its limit.
-    fn silence(&mut self) -> Option<String> {
+    fn count_silence(&mut self) -> Option<String> {
         if self.shared.is_idle() {
             self.silent_steps = 0;
             return None;

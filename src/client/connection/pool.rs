@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt};
 use crate::client::call::forwarding::Forwarding;
 use crate::client::call::known_nodes::{Addr, Cluster};
 use crate::client::clock;
-use crate::client::connection::dial_errors::{DialError, DialErrorKind, DialFaults};
+use crate::client::connection::dial_errors::{DialError, DialErrorKind, DialFailures};
 use crate::client::connection::{Connection, Settings};
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
@@ -35,7 +35,7 @@ pub(crate) struct Pool {
     /// Shared with sibling pools.
     settings: Arc<Settings>,
     /// Shared with sibling pools, so that a failure is logged once.
-    faults: Arc<Mutex<DialFaults>>,
+    dial_failures: Arc<Mutex<DialFailures>>,
     forwarding: Mutex<Forwarding>,
     spare: Mutex<Weak<Self>>,
     /// When a connection last answered although it had seemed silent.
@@ -46,7 +46,7 @@ pub(crate) struct Pool {
 #[derive(Clone, Debug)]
 enum Slot {
     Dialing(Dial),
-    Up(Connection),
+    Connected(Connection),
 }
 
 /// A connection attempt in its own task. All waiters share the result.
@@ -54,19 +54,19 @@ type Dial = Shared<oneshot::Receiver<Result<Connection, DialError>>>;
 
 impl Pool {
     pub(crate) fn new(cluster: Cluster, settings: Arc<Settings>) -> Arc<Self> {
-        Self::sharing(Arc::new(Mutex::new(cluster)), settings, Arc::default())
+        Self::with_shared_state(Arc::new(Mutex::new(cluster)), settings, Arc::default())
     }
 
-    fn sharing(
+    fn with_shared_state(
         cluster: Arc<Mutex<Cluster>>,
         settings: Arc<Settings>,
-        faults: Arc<Mutex<DialFaults>>,
+        dial_failures: Arc<Mutex<DialFailures>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             slots: Mutex::default(),
             settings,
-            faults,
+            dial_failures,
             forwarding: Mutex::default(),
             spare: Mutex::default(),
             last_false_alarm: Mutex::default(),
@@ -77,16 +77,16 @@ impl Pool {
     /// Returns a pool with its own connections. Both pools learn of a new leader together, so that
     /// one that only polls for jobs does not stay with a former leader.
     pub(crate) fn sibling(&self) -> Arc<Self> {
-        Self::sharing(
+        Self::with_shared_state(
             Arc::clone(&self.cluster),
             Arc::clone(&self.settings),
-            Arc::clone(&self.faults),
+            Arc::clone(&self.dial_failures),
         )
     }
 
     /// Returns a sibling that can replace silent connections. Concurrent callers share it, so a
     /// node that relays many heartbeats opens one set of connections.
-    pub(crate) fn spare(&self) -> Arc<Self> {
+    pub(crate) fn spare_pool(&self) -> Arc<Self> {
         let forwarding = self.forwarding().clone();
         let mut shared = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         shared.upgrade().unwrap_or_else(|| {
@@ -104,7 +104,7 @@ impl Pool {
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.
     pub(crate) fn adopt(&self, spare: &Self) {
         let mut open = spare.slots().clone();
-        open.retain(|_, slot| matches!(slot, Slot::Up(_)));
+        open.retain(|_, slot| matches!(slot, Slot::Connected(_)));
         let mut slots = self.slots();
         if !self.is_closed() {
             slots.retain(|_, slot| matches!(slot, Slot::Dialing(_)));
@@ -115,8 +115,8 @@ impl Pool {
     /// Returns the connections that have requests in flight.
     pub(crate) fn busy_connections(&self) -> Vec<Connection> {
         let busy = |slot: &Slot| match slot {
-            Slot::Up(connection) if !connection.is_idle() => Some(connection.clone()),
-            Slot::Up(_) | Slot::Dialing(_) => None,
+            Slot::Connected(connection) if !connection.is_idle() => Some(connection.clone()),
+            Slot::Connected(_) | Slot::Dialing(_) => None,
         };
         self.slots().values().filter_map(busy).collect()
     }
@@ -131,8 +131,8 @@ impl Pool {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn faults(&self) -> MutexGuard<'_, DialFaults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn dial_failures(&self) -> MutexGuard<'_, DialFailures> {
+        self.dial_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn forwarding(&self) -> MutexGuard<'_, Forwarding> {
@@ -150,7 +150,7 @@ impl Pool {
         since: Moment,
     ) -> Option<(Refusal, usize, bool)> {
         let token = self.settings.token.current();
-        let faults = self.faults();
+        let faults = self.dial_failures();
         let mut all = nodes.iter().filter_map(|addr| faults.rejection(addr, token.as_ref(), since));
         Some((all.next()?.clone(), 1 + all.count(), token.is_some()))
     }
@@ -158,7 +158,7 @@ impl Pool {
     /// Returns the rejection if this node rejected the current credentials at or after `since`.
     pub(crate) fn rejection_by(&self, addr: &str, since: Moment) -> Option<Refusal> {
         // Return early to avoid reading the token file. The leader usually has no recorded failure.
-        self.faults().get(addr, clock::now())?;
+        self.dial_failures().get(addr, clock::now())?;
         self.rejections(&[addr.into()], since).map(|(refusal, ..)| refusal)
     }
 
@@ -174,29 +174,30 @@ impl Pool {
     /// that registered it, so all its connections must use the same token. Requests in flight still
     /// finish.
     fn retire_other_tokens(&self, token: Option<&Secret>) {
-        self.slots().retain(|_, slot| !matches!(slot, Slot::Up(open) if open.token() != token));
+        self.slots()
+            .retain(|_, slot| !matches!(slot, Slot::Connected(open) if open.token() != token));
     }
 
     fn is_connected_to(&self, leader: &LeaderHint) -> bool {
-        let connection = self.up(&leader.addr.as_str().into());
+        let connection = self.open_connection(&leader.addr.as_str().into());
         connection.is_some_and(|connection| connection.node() == leader.id)
     }
 
     /// Records a `NOT_LEADER` redirect from `follower` to `leader`. Returns `true` if the leader is
     /// known to be unreachable. The client then forwards its requests.
-    pub(crate) fn redirected(&self, follower: &Addr, leader: &LeaderHint, now: Moment) -> bool {
-        let fault = self.faults().get(&leader.addr, now).map(|error| error.kind.clone());
+    pub(crate) fn on_redirect(&self, follower: &Addr, leader: &LeaderHint, now: Moment) -> bool {
+        let fault = self.dial_failures().get(&leader.addr, now).map(|error| error.kind.clone());
         let responds =
             matches!(fault, Some(DialErrorKind::Busy | DialErrorKind::Unauthenticated { .. }));
         if responds || self.is_connected_to(leader) {
-            self.forwarding().reached_leader();
+            self.forwarding().on_leader_reached();
             return false;
         }
         // With port forwarding, a follower may even be reached at the leader's advertised address.
         let is_outside = **follower == *leader.addr
             || fault.is_some() && !self.cluster().has_reached_advertised();
         let mut forwarding = self.forwarding();
-        forwarding.redirected(follower, leader, is_outside, now);
+        forwarding.on_redirect(follower, leader, is_outside, now);
         forwarding.via().is_some()
     }
 
@@ -205,10 +206,11 @@ impl Pool {
     pub(crate) fn order_for_forwarding(&self, addrs: &mut [Addr]) -> bool {
         let mut forwarding = self.forwarding();
         if forwarding.unreached_leader().is_some_and(|leader| self.is_connected_to(leader)) {
-            forwarding.reached_leader();
+            forwarding.on_leader_reached();
         }
         let Some(via) = forwarding.via() else { return false };
-        addrs.sort_by_cached_key(|addr| self.up(addr).is_none().then_some(addr != via));
+        addrs
+            .sort_by_cached_key(|addr| self.open_connection(addr).is_none().then_some(addr != via));
         true
     }
 
@@ -246,17 +248,19 @@ impl Pool {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         for slot in std::mem::take(&mut *self.slots()).into_values() {
-            if let Slot::Up(connection) = slot {
+            if let Slot::Connected(connection) = slot {
                 connection.close();
             }
         }
     }
 
     /// Returns the connection to `addr` if it is usable.
-    pub(crate) fn up(&self, addr: &Addr) -> Option<Connection> {
+    pub(crate) fn open_connection(&self, addr: &Addr) -> Option<Connection> {
         match self.slots().get(addr) {
-            Some(Slot::Up(connection)) if !connection.is_broken() => Some(connection.clone()),
-            Some(Slot::Up(_) | Slot::Dialing(_)) | None => None,
+            Some(Slot::Connected(connection)) if !connection.is_broken() => {
+                Some(connection.clone())
+            }
+            Some(Slot::Connected(_) | Slot::Dialing(_)) | None => None,
         }
     }
 
@@ -267,7 +271,7 @@ impl Pool {
             return None;
         }
         let mut cluster = self.cluster();
-        let connection = self.up(cluster.leader()?)?;
+        let connection = self.open_connection(cluster.leader()?)?;
         cluster.count_call();
         Some(connection)
     }
@@ -276,7 +280,7 @@ impl Pool {
     ///
     /// Attempts start [`STAGGER`] apart, so a dead node causes only a short delay. After a failure
     /// the next attempt starts immediately.
-    pub(crate) async fn reach(
+    pub(crate) async fn connect_to_any(
         self: &Arc<Self>,
         addrs: &[Addr],
     ) -> Result<Connection, Vec<DialError>> {
@@ -285,7 +289,7 @@ impl Pool {
         let mut rest = addrs.iter();
         loop {
             match rest.next().map(|addr| self.slot(addr)) {
-                Some(Slot::Up(connection)) => return Ok(connection),
+                Some(Slot::Connected(connection)) => return Ok(connection),
                 Some(Slot::Dialing(dial)) => dials.push(dial),
                 None if dials.is_empty() => return Err(failures),
                 None => {}
@@ -309,13 +313,15 @@ impl Pool {
     fn slot(self: &Arc<Self>, addr: &Addr) -> Slot {
         let mut slots = self.slots();
         match slots.get(addr) {
-            Some(Slot::Up(connection)) if connection.is_broken() => {}
+            Some(Slot::Connected(connection)) if connection.is_broken() => {}
             Some(slot) => return slot.clone(),
             None => {}
         }
         // Drop all broken connections: a removed node is never dialled again and would leak a
         // socket.
-        slots.retain(|_, slot| !matches!(slot, Slot::Up(connection) if connection.is_broken()));
+        slots.retain(
+            |_, slot| !matches!(slot, Slot::Connected(connection) if connection.is_broken()),
+        );
         let (done, dial) = oneshot::channel();
         let slot = Slot::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
@@ -325,28 +331,28 @@ impl Pool {
     }
 
     /// Stores a new connection in its slot, or clears the slot after a failure.
-    fn dialled(
+    fn finish_dial(
         &self,
         addr: &Addr,
         outcome: Result<Connection, DialError>,
     ) -> Result<Connection, DialError> {
         match &outcome {
             Ok(connection) => {
-                self.faults().connected(addr);
+                self.dial_failures().record_success(addr);
                 let mut forwarding = self.forwarding();
                 let is_leader =
                     |leader: &LeaderHint| *leader.addr == **addr && leader.id == connection.node();
                 if forwarding.unreached_leader().is_some_and(is_leader) {
-                    forwarding.reached_leader();
+                    forwarding.on_leader_reached();
                 }
                 drop(forwarding);
                 self.retire_other_tokens(connection.token());
-                self.slots().insert(addr.clone(), Slot::Up(connection.clone()));
+                self.slots().insert(addr.clone(), Slot::Connected(connection.clone()));
             }
             Err(error) => {
                 // Warn, because a worker retries indefinitely and would otherwise be idle without
                 // explanation.
-                let warns = self.faults().failed(addr, error, clock::now());
+                let warns = self.dial_failures().record_failure(addr, error, clock::now());
                 let level = if warns { log::Level::Warn } else { log::Level::Debug };
                 let advice = match error.kind == DialErrorKind::Incompatible {
                     true => " (after a restore, restart this program)",
@@ -376,7 +382,7 @@ async fn dial_into(
     let mut outcome = Connection::dial(cluster, &addr, &settings).await;
     // The client may have been dropped.
     if let Some(pool) = pool.upgrade() {
-        outcome = pool.dialled(&addr, outcome);
+        outcome = pool.finish_dial(&addr, outcome);
     }
     let _nobody_waits = done.send(outcome).is_err();
 }

@@ -62,7 +62,7 @@ impl WriteBuffer {
         let former = bytes.len();
         match (requests, route) {
             ([request], Route::Forwarded) => forward::encode(request, corr, codec, bytes)?,
-            ([request], Route::Alone | Route::Mergeable) => request.encode(corr, codec, bytes)?,
+            ([request], Route::Direct | Route::Mergeable) => request.encode(corr, codec, bytes)?,
             (submits, _) => {
                 let jobs = submits.iter().map(|submit| merging::mergeable_job(submit));
                 let jobs: Vec<_> = jobs.map(|job| job.expect("only jobs are merged")).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_std::io::timeout;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
-use crate::client::connection::prove;
+use crate::client::connection::local_auth_proof;
 use crate::jobs::access::Secret;
 use crate::tasks::block_on;
 use crate::transport::connect::reach;
@@ -21,12 +21,12 @@ const HEAD_BYTES_MAX: u64 = 16 << 10;
 /// A stream with a timeout on each read.
 struct TimeoutReader {
     stream: Stream,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Read for TimeoutReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = async_std::future::timeout(self.patience, self.stream.read(buffer));
+        let read = async_std::future::timeout(self.timeout, self.stream.read(buffer));
         block_on(read).unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -45,7 +45,7 @@ pub(crate) fn get(
     let (stream, _proof) = block_on(timeout(patience, async {
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
         let mut stream = reach(&Names::default(), addr, patience, open).await?;
-        let proof = local_auth.then(|| prove(stream.socket())).flatten();
+        let proof = local_auth.then(|| local_auth_proof(stream.socket())).flatten();
         // Never send a token to another host in plaintext.
         let is_private = stream.plain().is_none() || is_here(stream.socket().peer_addr()?);
         let token = token
@@ -57,7 +57,7 @@ pub(crate) fn get(
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await.map(|()| (stream, proof))
     }))?;
-    let mut answer = BufReader::new(TimeoutReader { stream, patience });
+    let mut answer = BufReader::new(TimeoutReader { stream, timeout: patience });
     let mut lines = answer.by_ref().take(HEAD_BYTES_MAX).lines();
     let first = lines.next().transpose()?.unwrap_or_default();
     let status = first.strip_prefix("HTTP/1.").and_then(|it| it.split(' ').nth(1)?.parse().ok());

@@ -13,7 +13,7 @@ use crate::transport::stream;
 use crate::transport::tls::Connector;
 
 /// Maximum response size. The rest is ignored.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// Sends `GET`, or `POST` if there is a JSON body. Returns the response's status and body.
 pub fn ask(
@@ -23,7 +23,7 @@ pub fn ask(
     tls: Option<&Connector>,
     patience: Duration,
 ) -> Result<(u16, String), String> {
-    ask_with(&Names::default(), addr, path, body, tls, patience)
+    request_with_names(&Names::default(), addr, path, body, tls, patience)
 }
 
 /// Looks up all names together. A silent name server takes longer than a node may take to respond.
@@ -35,7 +35,7 @@ pub(crate) fn look_up(names: &Names, addrs: &[String], patience: Duration) {
 }
 
 /// Like [`ask`], with the results of earlier lookups.
-pub(crate) fn ask_with(
+pub(crate) fn request_with_names(
     names: &Names,
     addr: &str,
     path: &str,
@@ -56,7 +56,7 @@ pub(crate) fn ask_with(
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut answer = Vec::new();
-        (&mut stream).take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+        (&mut stream).take(RESPONSE_BYTES_MAX).read_to_end(&mut answer).await?;
         io::Result::Ok(answer)
     };
     let answer = tasks::block_on(timeout(patience, asked)).map_err(|_late| {

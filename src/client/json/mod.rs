@@ -62,20 +62,20 @@ impl Job {
     {
         let payload = encode(value)
             .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
-        Ok(Self::encoded(queue, payload))
+        Ok(Self::with_encoded_payload(queue, payload))
     }
 
     /// Creates a job that waits for `previous`. Its JSON handler receives that job's result.
     #[must_use]
     pub fn chain(queue: impl Into<String>, previous: JobId) -> Self {
-        Self::encoded(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
+        Self::with_encoded_payload(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
     }
 
     /// Creates a job whose JSON handler receives a list of results. Submit the job with
     /// [`Client::submit_fan_in`], or name existing jobs in order with [`Job::after`].
     #[must_use]
     pub fn fan_in(queue: impl Into<String>) -> Self {
-        Self::encoded(queue, "{}").meta(TASK_INPUT, FAN_IN)
+        Self::with_encoded_payload(queue, "{}").meta(TASK_INPUT, FAN_IN)
     }
 
     /// Names the task to run, for [`Worker::task`](crate::Worker::task) or for a worker of the
@@ -87,7 +87,7 @@ impl Job {
         self.meta(TASK, name)
     }
 
-    fn encoded(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
+    fn with_encoded_payload(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self::payload(queue, payload).keep_output(KEEP_OUTPUT_BYTES_MAX)
     }
 }

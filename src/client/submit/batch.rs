@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
+use crate::client::call::decisions::SUBMIT_RETRY_TIMEOUT;
 use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
@@ -41,10 +41,10 @@ impl Client {
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
         let (valid, results) = validate(jobs.into_iter());
-        let (client, keys) = (self.clone(), Key::of(valid.iter().map(|(_, job)| job)));
+        let (client, keys) = (self.clone(), Key::from_jobs(valid.iter().map(|(_, job)| job)));
         let submit =
             async move { client.send_batch(valid, results, &mut RejectedGroups::new()).await };
-        self.in_order(keys, submit).await
+        self.run_in_order(keys, submit).await
     }
 
     /// Like [`Client::submit_batch`], for one part of a longer batch. All parts share `rejected`.
@@ -68,7 +68,7 @@ impl Client {
         let mut first_error = None;
         let mut any_succeeded = valid.is_empty();
         for mut chunk in chunks(valid) {
-            withhold(&mut chunk, rejected, &mut results);
+            skip_rejected_groups(&mut chunk, rejected, &mut results);
             if chunk.is_empty() {
                 continue;
             }
@@ -109,8 +109,8 @@ impl Client {
     ) -> Result<Vec<Submitted>, Error> {
         let jobs = jobs.into_iter().map(|job| job.into().into_new());
         let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
-        let (client, keys) = (self.clone(), Key::of(&jobs));
-        self.in_order(keys, async move { client.send_atomic(jobs).await }).await
+        let (client, keys) = (self.clone(), Key::from_jobs(&jobs));
+        self.run_in_order(keys, async move { client.send_atomic(jobs).await }).await
     }
 
     /// Like [`Client::submit_atomic`], but does not wait for concurrent submits.
@@ -143,7 +143,7 @@ impl Client {
         mut chunk: Vec<(usize, NewJob)>,
         results: &mut [Result<Submitted, Refusal>],
     ) -> Result<(), Error> {
-        let deadline = clock::now().after(self.request_timeout.min(SUBMIT_REPEATED_MAX));
+        let deadline = clock::now().after(self.request_timeout.min(SUBMIT_RETRY_TIMEOUT));
         let mut is_first = true;
         loop {
             let (places, jobs): (Vec<usize>, Vec<NewJob>) = chunk.into_iter().unzip();
@@ -183,10 +183,10 @@ impl Client {
                     again.push((at, job.clone()));
                 }
                 if let Some(place) = results.get_mut(at) {
-                    *place = keep_unknown(place, result);
+                    *place = preserve_unknown_outcome(place, result);
                 }
             }
-            drop_overtaken(&mut again, places.iter().copied().zip(jobs), results);
+            drop_superseded(&mut again, places.iter().copied().zip(jobs), results);
             let next = clock::now().after(pause);
             if again.is_empty() || next >= deadline {
                 return Ok(());
@@ -204,7 +204,7 @@ fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)
     let (mut valid, mut results) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for job in jobs {
         let queue = valid.last().map(|(_, job): &(usize, NewJob)| &job.queue);
-        results.push(Err(match job.into().into_new_sharing(queue) {
+        results.push(Err(match job.into().into_new_reusing_name(queue) {
             Ok(job) => {
                 valid.push((results.len(), job));
                 Refusal::unavailable(String::new())
@@ -217,7 +217,7 @@ fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)
 
 /// Removes the rejected jobs whose unique key a later job has taken, because a resent job could
 /// replace that job.
-fn drop_overtaken<'a>(
+fn drop_superseded<'a>(
     again: &mut Vec<(usize, NewJob)>,
     sent: impl Iterator<Item = (usize, &'a NewJob)>,
     results: &[Result<Submitted, Refusal>],
@@ -236,7 +236,7 @@ fn has_group(job: &NewJob) -> bool {
 }
 
 /// Removes the jobs of rejected groups from a chunk, and gives each a retryable result.
-fn withhold(
+fn skip_rejected_groups(
     chunk: &mut Vec<(usize, NewJob)>,
     rejected: &RejectedGroups<Refusal>,
     results: &mut [Result<Submitted, Refusal>],
@@ -284,7 +284,7 @@ fn chunks(jobs: Vec<(usize, NewJob)>) -> Vec<Vec<(usize, NewJob)>> {
 }
 
 /// Preserves an unknown outcome. An earlier try may have succeeded even if the retry is rejected.
-fn keep_unknown(
+fn preserve_unknown_outcome(
     former: &Result<Submitted, Refusal>,
     newer: Result<Submitted, Refusal>,
 ) -> Result<Submitted, Refusal> {
@@ -323,7 +323,7 @@ mod tests {
         rejected.insert(&member("a"), &Refusal::deadline_exceeded());
         let mut chunk = vec![(0, member("a")), (1, member("b")), job(2, 1)];
         let mut results = vec![Err(Refusal::invalid("unset"))];
-        withhold(&mut chunk, &rejected, &mut results);
+        skip_rejected_groups(&mut chunk, &rejected, &mut results);
         assert!(chunk.iter().map(|(at, _)| *at).eq(1..3));
         assert!(results[0].as_ref().is_err_and(|it| it.is_retryable() && !it.unknown));
     }
@@ -331,12 +331,15 @@ mod tests {
     #[test]
     fn unknown_outcome_survives_later_rejections() {
         let unknown = Err(Refusal::deadline_exceeded());
-        let full = keep_unknown(&unknown, Err(Refusal::exhausted("full", 5)));
+        let full = preserve_unknown_outcome(&unknown, Err(Refusal::exhausted("full", 5)));
         assert!(full.is_err_and(|refusal| refusal.unknown));
-        let other = keep_unknown(&unknown, Err(Refusal::already_exists("other content")));
+        let other =
+            preserve_unknown_outcome(&unknown, Err(Refusal::already_exists("other content")));
         assert!(other.is_err_and(|refusal| !refusal.unknown));
-        let definite =
-            keep_unknown(&Err(Refusal::exhausted("", 1)), Err(Refusal::exhausted("", 1)));
+        let definite = preserve_unknown_outcome(
+            &Err(Refusal::exhausted("", 1)),
+            Err(Refusal::exhausted("", 1)),
+        );
         assert!(definite.is_err_and(|refusal| !refusal.unknown));
     }
 }

@@ -24,7 +24,9 @@ pub(in crate::client) enum Key {
 }
 
 impl Key {
-    pub(in crate::client) fn of<'a>(jobs: impl IntoIterator<Item = &'a NewJob>) -> BTreeSet<Self> {
+    pub(in crate::client) fn from_jobs<'a>(
+        jobs: impl IntoIterator<Item = &'a NewJob>,
+    ) -> BTreeSet<Self> {
         let keys = jobs.into_iter().filter_map(|job| {
             let group = job.options.as_ref()?.group.clone();
             Some([group.map(|group| Self::Group(job.queue.clone(), group)), Self::unique(job)])
@@ -47,7 +49,7 @@ struct State {
     next_number: u64,
     submits: BTreeMap<u64, Submit>,
     /// The numbers of each key's submits. No set is empty.
-    lanes: BTreeMap<Key, BTreeSet<u64>>,
+    submits_by_key: BTreeMap<Key, BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
@@ -71,13 +73,13 @@ pub(super) struct Ticket {
 }
 
 /// The end of a submit's wait.
-pub(super) enum Turn {
+pub(super) enum WaitOutcome {
     /// All earlier submits have finished.
     First,
     /// A shared request has decided the submit.
-    Decided(Result<Submitted, Error>),
+    Resolved(Result<Submitted, Error>),
     /// The deadline has passed, and the submit has no effect.
-    Late,
+    TimedOut,
 }
 
 impl SubmitOrder {
@@ -87,7 +89,7 @@ impl SubmitOrder {
         let (number, mut blocked_keys) = (state.next_number, 0);
         state.next_number += 1;
         for key in &keys {
-            let lane = state.lanes.entry(key.clone()).or_default();
+            let lane = state.submits_by_key.entry(key.clone()).or_default();
             blocked_keys += usize::from(!lane.is_empty());
             lane.insert(number);
         }
@@ -98,7 +100,7 @@ impl SubmitOrder {
     }
 
     /// Ends a submit's part in a shared request. Without a result, it waits for its turn again.
-    pub(super) fn decide(&self, number: u64, result: Option<Result<Submitted, Error>>) {
+    pub(super) fn resolve(&self, number: u64, result: Option<Result<Submitted, Error>>) {
         let waker = self.state().submits.get_mut(&number).and_then(|submit| {
             (submit.is_shared, submit.result) = (false, result);
             submit.waker.take()
@@ -115,13 +117,13 @@ impl State {
     /// Returns the jobs of submit `first` and of those that can follow it in one request.
     fn shared_request(&self, first: u64, bytes_max: usize) -> Vec<(u64, NewJob)> {
         let key = self.submits.get(&first).and_then(|submit| submit.keys.first());
-        let lane = key.and_then(|key| self.lanes.get(key)).filter(|lane| lane.len() > 1);
+        let lane = key.and_then(|key| self.submits_by_key.get(key)).filter(|lane| lane.len() > 1);
         let (mut jobs, mut bytes) = (BTreeMap::new(), 0);
         for number in lane.into_iter().flatten().copied().take(BATCH_JOBS_MAX) {
             let Some(submit) = self.submits.get(&number) else { break };
             let is_waiting = !submit.is_shared && submit.result.is_none();
             let Some(job) = submit.job.as_ref().filter(|_| is_waiting) else { break };
-            let lanes = submit.keys.iter().filter_map(|key| self.lanes.get(key));
+            let lanes = submit.keys.iter().filter_map(|key| self.submits_by_key.get(key));
             let mut previous = lanes.filter_map(|lane| lane.range(..number).next_back());
             bytes += job_bytes_max(job);
             if bytes > bytes_max || !previous.all(|it| jobs.contains_key(it)) {
@@ -134,29 +136,33 @@ impl State {
 }
 
 impl Ticket {
-    pub(super) async fn turn(&self, deadline: Moment) -> Turn {
+    pub(super) async fn wait_for_turn(&self, deadline: Moment) -> WaitOutcome {
         let turn = |cx: &mut Context<'_>| {
-            self.poll(cx, |submit| (submit.blocked_keys == 0).then_some(Turn::First))
+            self.poll(cx, |submit| (submit.blocked_keys == 0).then_some(WaitOutcome::First))
         };
-        if let Some(turn) = clock::within(deadline, poll_fn(turn)).await {
+        if let Some(turn) = clock::timeout_at(deadline, poll_fn(turn)).await {
             return turn;
         }
         let withdraw = |submit: &mut Submit| {
             submit.job = None;
-            Some(Turn::Late)
+            Some(WaitOutcome::TimedOut)
         };
         poll_fn(|cx| self.poll(cx, withdraw)).await
     }
 
     /// Asks `decide` unless a shared request is in flight or has decided the submit.
-    fn poll(&self, cx: &Context<'_>, decide: impl Fn(&mut Submit) -> Option<Turn>) -> Poll<Turn> {
+    fn poll(
+        &self,
+        cx: &Context<'_>,
+        decide: impl Fn(&mut Submit) -> Option<WaitOutcome>,
+    ) -> Poll<WaitOutcome> {
         let mut state = self.order.state();
         let submit = state.submits.get_mut(&self.number).expect("a ticket has an entry");
         submit.waker = Some(cx.waker().clone());
         let turn = match submit.result.take() {
             Some(result) => {
                 submit.job = None;
-                Some(Turn::Decided(result))
+                Some(WaitOutcome::Resolved(result))
             }
             None if submit.is_shared => None,
             None => decide(submit),
@@ -165,8 +171,8 @@ impl Ticket {
     }
 
     /// Takes the jobs for a request that this submit, which must be first, shares with later ones.
-    /// The caller must pass each number to [`SubmitOrder::decide`]. Returns `None` if it is alone.
-    pub(super) fn share(&self, bytes_max: usize) -> Option<Vec<(u64, NewJob)>> {
+    /// The caller must pass each number to [`SubmitOrder::resolve`]. Returns `None` if it is alone.
+    pub(super) fn take_shared_jobs(&self, bytes_max: usize) -> Option<Vec<(u64, NewJob)>> {
         let mut state = self.order.state();
         let jobs = Some(state.shared_request(self.number, bytes_max)).filter(|it| it.len() > 1)?;
         for (number, _) in &jobs {
@@ -179,12 +185,12 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let (mut guard, mut wakers) = (self.order.state(), Vec::new());
-        let State { submits, lanes, .. } = &mut *guard;
+        let State { submits, submits_by_key, .. } = &mut *guard;
         for key in submits.remove(&self.number).into_iter().flat_map(|submit| submit.keys) {
-            let Some(lane) = lanes.get_mut(&key) else { continue };
+            let Some(lane) = submits_by_key.get_mut(&key) else { continue };
             lane.remove(&self.number);
             let Some(first) = lane.first().copied() else {
-                lanes.remove(&key);
+                submits_by_key.remove(&key);
                 continue;
             };
             if let Some(next) = submits.get_mut(&first).filter(|_| first > self.number) {

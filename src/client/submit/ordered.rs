@@ -10,17 +10,17 @@ use futures::future::BoxFuture;
 
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
-use crate::client::error::{Error, Story, name_jobs};
+use crate::client::error::{Error, Story, format_job_ids};
 use crate::client::moment::Moment;
 use crate::client::submit::batch::BATCH_BYTES;
-use crate::client::submit::order::{Key, SubmitOrder, Turn};
+use crate::client::submit::order::{Key, SubmitOrder, WaitOutcome};
 use crate::jobs::job::NewJob;
 use crate::tasks;
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request, Submitted};
 
 /// The result of a job in a shared request, or `None` if the job must be sent again.
-type Decision = Option<Result<Submitted, Error>>;
+type Resolution = Option<Result<Submitted, Error>>;
 
 impl Client {
     /// Submits a job that has these keys. It shares a request with the submits that wait with it.
@@ -36,13 +36,15 @@ impl Client {
         let submit = async move {
             let mut has_shared = false;
             loop {
-                match ticket.turn(deadline).await {
-                    Turn::First if clock::now() < deadline => {}
-                    Turn::First | Turn::Late => return Err(timed_out(vec![job.id], began)),
-                    Turn::Decided(result) => return result.map(Reply::Submitted),
+                match ticket.wait_for_turn(deadline).await {
+                    WaitOutcome::First if clock::now() < deadline => {}
+                    WaitOutcome::First | WaitOutcome::TimedOut => {
+                        return Err(timeout_error(vec![job.id], began));
+                    }
+                    WaitOutcome::Resolved(result) => return result.map(Reply::Submitted),
                 }
                 // Alone, a rejected job is retried with the usual backoff.
-                let shared = if has_shared { None } else { ticket.share(BATCH_BYTES) };
+                let shared = if has_shared { None } else { ticket.take_shared_jobs(BATCH_BYTES) };
                 let Some(jobs) = shared else { break };
                 has_shared = true;
                 // The other submits need the response even if this one is dropped.
@@ -50,11 +52,11 @@ impl Client {
             }
             client.call_until(Request::SubmitJob(job), None, deadline).await
         };
-        keep_running(submit.boxed()).boxed()
+        run_detached(submit.boxed()).boxed()
     }
 
     /// Runs `submit` once the earlier submits with any of these keys have finished.
-    pub(in crate::client) async fn in_order<T: Send + 'static>(
+    pub(in crate::client) async fn run_in_order<T: Send + 'static>(
         &self,
         keys: BTreeSet<Key>,
         submit: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -65,12 +67,12 @@ impl Client {
         let (ticket, began) = (order.join(keys, None), clock::now());
         let deadline = began.after(self.request_timeout);
         let submit = async move {
-            let Turn::First = ticket.turn(deadline).await else {
-                return Err(timed_out(Vec::new(), began));
+            let WaitOutcome::First = ticket.wait_for_turn(deadline).await else {
+                return Err(timeout_error(Vec::new(), began));
             };
             submit.await
         };
-        keep_running(submit.boxed()).await
+        run_detached(submit.boxed()).await
     }
 
     async fn send_shared(
@@ -83,21 +85,21 @@ impl Client {
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         let mut decisions = match self.call_until(Request::SubmitBatch(jobs), None, deadline).await
         {
-            Ok(Reply::SubmittedBatch(results)) => decide_each(&ids, results),
-            Ok(_) => decide_all(&ids, &unexpected_reply()),
-            Err(error) => decide_all(&ids, &error),
+            Ok(Reply::SubmittedBatch(results)) => resolve_each(&ids, results),
+            Ok(_) => resolve_all(&ids, &unexpected_reply()),
+            Err(error) => resolve_all(&ids, &error),
         };
         // Backwards, so that the first submit finds the others ready for its next request.
         decisions.resize(numbers.len(), None);
         for (number, decision) in numbers.into_iter().zip(decisions).rev() {
-            order.decide(number, decision);
+            order.resolve(number, decision);
         }
     }
 }
 
 /// Runs a submit in the background, because a caller that stops polling must not block later
 /// submits. The first poll is immediate, so other requests do not overtake it. Safe to cancel.
-async fn keep_running<T: Send + 'static>(mut submit: BoxFuture<'static, T>) -> T {
+async fn run_detached<T: Send + 'static>(mut submit: BoxFuture<'static, T>) -> T {
     if let Poll::Ready(result) = futures::poll!(&mut submit) {
         return result;
     }
@@ -108,7 +110,7 @@ async fn keep_running<T: Send + 'static>(mut submit: BoxFuture<'static, T>) -> T
 
 /// Interprets the results of a shared request. A job is not resent if it would then follow a later
 /// job.
-fn decide_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<Decision> {
+fn resolve_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<Resolution> {
     let may_exist =
         |result: &Result<_, Refusal>| result.as_ref().map_or_else(|no| no.unknown, |_| true);
     let last_accepted = results.iter().rposition(may_exist);
@@ -118,7 +120,7 @@ fn decide_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<D
             Err(refusal) => Refusal { item: None, ..refusal },
         };
         let story = Story { attempts: 1, last: refusal.to_string(), ..Story::default() };
-        let story = Box::new(about(vec![*id], story));
+        let story = Box::new(story_for_jobs(vec![*id], story));
         if refusal.unknown {
             return Some(Err(Error::Unknown(story)));
         }
@@ -130,7 +132,7 @@ fn decide_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<D
 
 /// Interprets the failure of a whole shared request, which had the first job's deadline. A
 /// permanent rejection may be due to any job, so each is resent.
-fn decide_all(ids: &[JobId], error: &Error) -> Vec<Decision> {
+fn resolve_all(ids: &[JobId], error: &Error) -> Vec<Resolution> {
     let count = if error.is_definite() { usize::from(error.is_retryable()) } else { ids.len() };
     let decide = |id: &JobId| {
         let mut error = error.clone();
@@ -140,20 +142,20 @@ fn decide_all(ids: &[JobId], error: &Error) -> Vec<Decision> {
         | Error::Unknown(story)
         | Error::Timeout(story) = &mut error
         {
-            **story = about(vec![*id], std::mem::take(story.as_mut()));
+            **story = story_for_jobs(vec![*id], std::mem::take(story.as_mut()));
         }
         Some(Err(error))
     };
     ids.iter().take(count).map(decide).collect()
 }
 
-fn timed_out(ids: Vec<JobId>, began: Moment) -> Error {
+fn timeout_error(ids: Vec<JobId>, began: Moment) -> Error {
     let last = "it waited for an earlier submit of its group or unique key".into();
     let story = Story { waited: clock::now().since(began), last, ..Story::default() };
-    Error::Timeout(Box::new(about(ids, story)))
+    Error::Timeout(Box::new(story_for_jobs(ids, story)))
 }
 
-fn about(ids: Vec<JobId>, story: Story) -> Story {
-    let jobs = if ids.is_empty() { "jobs".into() } else { name_jobs(&ids) };
+fn story_for_jobs(ids: Vec<JobId>, story: Story) -> Story {
+    let jobs = if ids.is_empty() { "jobs".into() } else { format_job_ids(&ids) };
     Story { what: format!("submit {jobs}"), ids, ..story }
 }

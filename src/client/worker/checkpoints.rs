@@ -16,9 +16,9 @@ use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::ledger::Ledger;
 use crate::client::worker::scope::Caller;
-use crate::jobs::checkpoints::limits::{name_fault, totals_fault, used_twice};
+use crate::jobs::checkpoints::limits::{duplicate_name_error, name_error, totals_error};
 use crate::jobs::checkpoints::{
-    Checkpoint, CheckpointKind, CheckpointWrite, Operation, other_kind,
+    Checkpoint, CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error,
 };
 use crate::phrases::STEP_FAILED;
 use crate::tasks;
@@ -86,23 +86,23 @@ impl Context {
         let (claim, saved) = self.claim(CheckpointKind::Step, name).await?;
         if let Some(saved) = saved {
             claim.keep();
-            return decoded(name, &saved.value);
+            return decode_value(name, &saved.value);
         }
         let Some(_running) = self.scope().begin_step() else {
             // An earlier error could start a fallback, or drop the steps that are still running.
             if !self.scope().has_returned() {
                 self.cancelled().await;
             }
-            return Err(attempt_ended());
+            return Err(attempt_ended_error());
         };
         let work = async move {
-            let value = encoded(name, &work().await.map_err(Into::into)?)?;
+            let value = encode_value(name, &work().await.map_err(Into::into)?)?;
             // A value that no later attempt could read must not be saved.
-            decoded::<T>(name, &value).map(|_| value.clone())
+            decode_value::<T>(name, &value).map(|_| value.clone())
         };
         let value = self.run_step(name, work).await?;
         claim.keep();
-        decoded(name, &value)
+        decode_value(name, &value)
     }
 
     /// Opens a cursor, which has the last saved value, or else `initial`. Requires cluster level 8.
@@ -127,7 +127,7 @@ impl Context {
         let (claim, saved) = self.claim(CheckpointKind::Cursor, name).await?;
         claim.keep();
         let (value, version) = match saved {
-            Some(saved) => (decoded(name, &saved.value)?, saved.version),
+            Some(saved) => (decode_value(name, &saved.value)?, saved.version),
             None => (initial, 0),
         };
         Ok(Cursor { context: self.clone(), name: name.into(), value, version })
@@ -148,7 +148,7 @@ impl Context {
         }
         let value = value?;
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));
-        let write = self.write(Operation::SaveStep, name, value.clone());
+        let write = self.build_write(Operation::SaveStep, name, value.clone());
         self.save(CheckpointWrite { duration_ms, ..write }).await?;
         Ok(value)
     }
@@ -159,10 +159,10 @@ impl Context {
         kind: CheckpointKind,
         name: &'a str,
     ) -> Result<(Claim<'a>, Option<Checkpoint>), Failure> {
-        if let Some(fault) = name_fault(name) {
+        if let Some(fault) = name_error(name) {
             return Err(Failure::final_(fault));
         }
-        self.scope().note_use();
+        self.scope().mark_has_steps();
         let ledger = self.ledger();
         // An earlier call may have been dropped during its save.
         let saving = ledger.state().saving.get(name).cloned();
@@ -172,21 +172,21 @@ impl Context {
         // On a slow link, a response with all checkpoints would time out again and again.
         if self.has_checkpoints() {
             let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
-            ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name }).await?);
+            ledger.load(self.request(Request::ReadCheckpoints { id, fence, name }).await?);
         }
         self.check_not_abandoned()?;
         let mut state = ledger.state();
         let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
-            return Err(Failure::final_(other_kind(saved)));
+            return Err(Failure::final_(kind_mismatch_error(saved)));
         }
         if !state.used.insert(name.into()) {
-            return Err(Failure::final_(used_twice(name)));
+            return Err(Failure::final_(duplicate_name_error(name)));
         }
         Ok((Claim { ledger, name: Some(name) }, saved))
     }
 
-    fn write(&self, operation: Operation, name: &str, value: Bytes) -> CheckpointWrite {
+    fn build_write(&self, operation: Operation, name: &str, value: Bytes) -> CheckpointWrite {
         CheckpointWrite {
             value,
             ..CheckpointWrite::new((self.id(), self.fence()), operation, name)
@@ -195,7 +195,7 @@ impl Context {
 
     /// Saves a value, even if this future is dropped.
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
-        if let Some(fault) = write.fault().or_else(|| self.fault_in_test(&write)) {
+        if let Some(fault) = write.validation_error().or_else(|| self.test_limit_error(&write)) {
             return Err(Failure::final_(fault));
         }
         let InputSource::Cluster(_) = self.source() else { return self.send(write).await };
@@ -212,7 +212,7 @@ impl Context {
     }
 
     async fn send(&self, write: CheckpointWrite) -> Result<(), Failure> {
-        self.ask(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
+        self.request(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
         let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
         let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
         let (name, mut state) = (name.to_string(), self.ledger().state());
@@ -225,25 +225,25 @@ impl Context {
     }
 
     /// Enforces the limits of a whole job if there is no cluster to do so.
-    fn fault_in_test(&self, write: &CheckpointWrite) -> Option<String> {
+    fn test_limit_error(&self, write: &CheckpointWrite) -> Option<String> {
         let InputSource::Fixed(_) = self.source() else { return None };
         let state = self.ledger().state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);
         let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
-        totals_fault(&write.name, others.count() + 1, bytes + write.value.len())
+        totals_error(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
     fn check_not_abandoned(&self) -> Result<(), Failure> {
-        if self.is_abandoned() { Err(attempt_ended()) } else { Ok(()) }
+        if self.is_abandoned() { Err(attempt_ended_error()) } else { Ok(()) }
     }
 
     /// Repeats a request until the cluster decides it, or the attempt has ended.
-    async fn ask(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
+    async fn request(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
         let mut has_warned = false;
         loop {
             self.check_not_abandoned()?;
             let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
-            let error = match client.ask_checkpoints(request.clone()).await {
+            let error = match client.request_checkpoints(request.clone()).await {
                 Ok(checkpoints) => return Ok(checkpoints),
                 Err(error) => error,
             };
@@ -283,26 +283,26 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// # Errors
     /// As for [`Context::step`].
     pub async fn save(&mut self, value: T) -> Result<(), Failure> {
-        let bytes = encoded(&self.name, &value)?;
-        let value = decoded(&self.name, &bytes)?;
+        let bytes = encode_value(&self.name, &value)?;
+        let value = decode_value(&self.name, &bytes)?;
         // Counted first, because a save whose future is dropped may still be applied.
         self.version = self.version.saturating_add(1);
-        let write = self.context.write(Operation::SaveCursor, &self.name, bytes);
+        let write = self.context.build_write(Operation::SaveCursor, &self.name, bytes);
         self.context.save(CheckpointWrite { version: self.version, ..write }).await?;
         self.value = value;
         Ok(())
     }
 }
 
-fn attempt_ended() -> Failure {
+fn attempt_ended_error() -> Failure {
     Failure::new("the attempt has ended or was abandoned, so it runs and saves no step")
 }
 
-fn encoded<T: Serialize>(name: &str, value: &T) -> Result<Bytes, Failure> {
+fn encode_value<T: Serialize>(name: &str, value: &T) -> Result<Bytes, Failure> {
     encode(value).map_err(|why| Failure::final_(format!("cannot save {name:?}: {why}")))
 }
 
-fn decoded<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, Failure> {
+fn decode_value<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, Failure> {
     decode(value).map_err(|why| {
         Failure::final_(format!(
             "the value of {name:?} does not match its type: {why}. If the type has changed, run \

@@ -25,11 +25,11 @@ use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
 use crate::jobs::resources::Resources;
 use crate::types::{Fence, GroupName, JobId, QueueName};
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 
 /// Clones of an abandoned handler's context may belong to tasks that it spawned, or may have been
 /// leaked. They count as running for the job's `kill_after` and this much longer.
-const CLONE_TIME: Duration = Duration::from_secs(5);
+const CLONE_GRACE: Duration = Duration::from_secs(5);
 
 impl Abandoned {
     fn code(self) -> u8 {
@@ -51,7 +51,7 @@ pub(crate) struct PendingUpdates {
     /// The latest percentage and note.
     pub(crate) progress: Option<(u8, String)>,
     /// The sum of the requested timeout extensions.
-    pub(crate) more: Duration,
+    pub(crate) extension: Duration,
 }
 
 /// The worker's lease deadline. After a process freeze or a host suspend, a handler may resume
@@ -64,7 +64,7 @@ impl Lease {
         self.0.store(end.0, Ordering::Release);
     }
 
-    fn is_over(&self, overtime_ms: u64) -> bool {
+    fn has_expired(&self, overtime_ms: u64) -> bool {
         clock::now().0 >= self.0.load(Ordering::Acquire).saturating_add(overtime_ms)
     }
 }
@@ -80,7 +80,7 @@ struct SharedState {
     details: JobDetails,
     inputs: InputSource,
     /// Completes when the worker drops its `ContextHandle`.
-    over: Shared<oneshot::Receiver<()>>,
+    ended: Shared<oneshot::Receiver<()>>,
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
     scope: Arc<Scope>,
@@ -104,9 +104,9 @@ impl SharedState {
         let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
     }
 
-    fn prolong(&self, lease_ms: Option<u64>) {
-        if let Some(overtime) = Overtime::of(lease_ms, self.kill_after_ms) {
-            self.overtime_ms.fetch_max(clock::whole_ms(overtime.stop), Ordering::AcqRel);
+    fn extend_lease(&self, lease_ms: Option<u64>) {
+        if let Some(overtime) = Overtime::new(lease_ms, self.kill_after_ms) {
+            self.overtime_ms.fetch_max(clock::ceil_ms(overtime.stop), Ordering::AcqRel);
         }
     }
 
@@ -139,7 +139,7 @@ pub struct Context {
 pub(crate) struct ContextHandle {
     state: Arc<SharedState>,
     /// Dropping this wakes the callers of `Context::cancelled`.
-    _over: oneshot::Sender<()>,
+    _ended: oneshot::Sender<()>,
 }
 
 /// Marks the handler itself as running, until this value is dropped.
@@ -161,7 +161,7 @@ pub(crate) struct WeakHandle {
 
 impl WeakHandle {
     /// Returns whether the handler has stopped, and every [`Context`] was dropped or seems leaked.
-    pub(crate) fn is_gone(&self, now: Moment) -> bool {
+    pub(crate) fn has_stopped(&self, now: Moment) -> bool {
         let has_returned = |state: Arc<SharedState>| Arc::strong_count(&state.executions) == 1;
         self.state.upgrade().is_none_or(|state| self.clones_until <= now && has_returned(state))
     }
@@ -179,7 +179,7 @@ impl ContextHandle {
     pub(crate) fn weak_handle(&self) -> WeakHandle {
         let kill_after_ms = self.state.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT);
         WeakHandle {
-            clones_until: clock::now().after(Duration::from_millis(kill_after_ms) + CLONE_TIME),
+            clones_until: clock::now().after(Duration::from_millis(kill_after_ms) + CLONE_GRACE),
             state: Arc::downgrade(&self.state),
             log: Arc::clone(&self.state.log),
             output_max: output_limit(self.state.details.keep_output),
@@ -191,8 +191,8 @@ impl ContextHandle {
     }
 
     /// Lengthens the attempt's lease.
-    pub(crate) fn prolong(&self, lease_ms: u64) {
-        self.state.prolong(Some(lease_ms));
+    pub(crate) fn extend_lease(&self, lease_ms: u64) {
+        self.state.extend_lease(Some(lease_ms));
     }
 
     pub(crate) fn take_updates(&self) -> PendingUpdates {
@@ -236,7 +236,7 @@ impl Context {
             timeout: assignment.timeout_ms.map(Duration::from_millis),
             details: assignment.details.clone(),
             inputs,
-            over: over.shared(),
+            ended: over.shared(),
             abandoned: AtomicU8::new(0),
             scope: Scope::new(Duration::from_millis(
                 kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT),
@@ -250,8 +250,8 @@ impl Context {
             #[cfg(feature = "json")]
             ledger: Ledger::default(),
         });
-        state.prolong(state.details.lease_ms);
-        (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
+        state.extend_lease(state.details.lease_ms);
+        (Self { state: Arc::clone(&state) }, ContextHandle { state, _ended: sender })
     }
 
     pub(super) fn scope(&self) -> &Arc<Scope> {
@@ -379,7 +379,7 @@ impl Context {
     /// `percent` is capped at 100, and `note` is truncated to 256 bytes. It is fine to call this
     /// often: the worker sends only the latest value, at most once a second.
     pub fn progress(&self, percent: u8, note: impl AsRef<str>) {
-        let note = cut(note.as_ref(), NOTE_BYTES_MAX).to_owned();
+        let note = truncate(note.as_ref(), NOTE_BYTES_MAX).to_owned();
         self.state.update(|updates| updates.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
@@ -409,7 +409,7 @@ impl Context {
     /// Extends the attempt's timeout by `more`. Has no effect if the job has no timeout or has
     /// already timed out.
     pub fn extend(&self, more: Duration) {
-        self.state.update(|updates| updates.more = updates.more.saturating_add(more));
+        self.state.update(|updates| updates.extension = updates.extension.saturating_add(more));
     }
 
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
@@ -424,7 +424,7 @@ impl Context {
     /// Returns why the attempt was abandoned, or `None` if it was not.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
-        if self.state.lease.is_over(self.state.overtime_ms.load(Ordering::Acquire)) {
+        if self.state.lease.has_expired(self.state.overtime_ms.load(Ordering::Acquire)) {
             self.state.abandon(Abandoned::TakenAway);
         }
         Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
@@ -442,7 +442,7 @@ impl Context {
     /// blocking handlers and for tasks that a handler has spawned.
     pub async fn cancelled(&self) -> Abandoned {
         // The sender never sends; it is only dropped.
-        let _gone = self.state.over.clone().await.is_err();
+        let _gone = self.state.ended.clone().await.is_err();
         self.why_abandoned().unwrap_or(Abandoned::TakenAway)
     }
 }
@@ -498,7 +498,7 @@ mod tests {
         }
         let updates = hold.take_updates();
         let (percent, note) = updates.progress.unwrap();
-        assert_eq!((percent, note.len(), updates.more), (100, 256, Duration::from_secs(200)));
+        assert_eq!((percent, note.len(), updates.extension), (100, 256, Duration::from_secs(200)));
         assert!(hold.take_updates().progress.is_none());
     }
 
@@ -518,7 +518,7 @@ mod tests {
     #[test]
     fn leased_handler_outlives_the_lease_of_its_worker() {
         let (context, hold, _woken) = context();
-        hold.prolong(300_000);
+        hold.extend_lease(300_000);
         context.state.lease.set(clock::now());
         assert!(!context.is_abandoned());
     }
@@ -530,7 +530,7 @@ mod tests {
         drop(hold);
         context.log("saved a checkpoint");
         drop(context);
-        assert!(weak.is_gone(clock::now()));
+        assert!(weak.has_stopped(clock::now()));
         assert_eq!(weak.log().output, "saved a checkpoint\n");
     }
 
@@ -539,9 +539,9 @@ mod tests {
         let (leaked, hold, _woken) = context();
         let (execution, weak) = (leaked.execution(), hold.weak_handle());
         drop(hold);
-        assert!(!weak.is_gone(Moment::NEVER));
+        assert!(!weak.has_stopped(Moment::NEVER));
         drop(execution);
-        assert!(!weak.is_gone(clock::now()) && weak.is_gone(Moment::NEVER));
+        assert!(!weak.has_stopped(clock::now()) && weak.has_stopped(Moment::NEVER));
     }
 
     #[test]

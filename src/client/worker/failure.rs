@@ -83,7 +83,7 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn counts(self) -> Self {
-        Self { next: self.next.counted_if(true).unwrap_or(self.next), ..self }
+        Self { next: self.next.with_counts_key(true).unwrap_or(self.next), ..self }
     }
 
     /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
@@ -107,7 +107,7 @@ impl Failure {
     }
 
     fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
-        match NextStep::from_keys(false, Some(clock::whole_ms(delay)), hold_group) {
+        match NextStep::from_keys(false, Some(clock::ceil_ms(delay)), hold_group) {
             Ok(next) => Self { next, ..Self::new(error) },
             Err(why) => Self::new(format!("{why}; {}", with_causes(&*error.into()))),
         }

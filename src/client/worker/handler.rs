@@ -22,7 +22,7 @@ use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
 use crate::tasks::Pool;
 use crate::types::QueueName;
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 
 /// A thread for each slot of the largest worker, and as many for abandoned handlers.
 const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
@@ -31,14 +31,15 @@ const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
 static THREADS: Pool = Pool::new("blocking").with_threads_max(THREADS_MAX);
 
 /// An attempt's result, and what happens next if it failed.
-pub(crate) type Ended = (Verdict, NextStep);
+pub(crate) type AttemptResult = (Verdict, NextStep);
 
 /// A type-erased async or blocking handler.
-pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, Ended> + Send + Sync>;
+pub(crate) type Handler =
+    Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, AttemptResult> + Send + Sync>;
 
 pub(crate) type Handlers = BTreeMap<QueueName, Handler>;
 
-pub(crate) fn of_async<M, H, F, O, E>(handler: H) -> Handler
+pub(crate) fn from_async<M, H, F, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> F + Returns<M, O> + Send + Sync + 'static,
     F: Future<Output = Result<O, E>> + Send + 'static,
@@ -52,20 +53,20 @@ where
             Ok(future) => AssertUnwindSafe(future)
                 .catch_unwind()
                 .map(move |result| match result {
-                    Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
-                    Ok(Err(error)) => verdict(Err(failure(error, &log))),
-                    Err(panic) => verdict(Err(panicked(panic.as_ref(), &log))),
+                    Ok(Ok(output)) => to_verdict(check_result_size(H::to_bytes(output), limit)),
+                    Ok(Err(error)) => to_verdict(Err(failure(error, &log))),
+                    Err(panic) => to_verdict(Err(panic_failure(panic.as_ref(), &log))),
                 })
                 .boxed(),
             Err(panic) => {
-                futures::future::ready(verdict(Err(panicked(panic.as_ref(), &log)))).boxed()
+                futures::future::ready(to_verdict(Err(panic_failure(panic.as_ref(), &log)))).boxed()
             }
         }
     })
 }
 
 /// Wraps a blocking handler, which runs on a thread of its own.
-pub(crate) fn of_blocking<M, H, O, E>(handler: H) -> Handler
+pub(crate) fn from_blocking<M, H, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> Result<O, E> + Returns<M, O> + Send + Sync + 'static,
     E: HandlerError,
@@ -81,12 +82,12 @@ where
             let running = context.clone();
             let _entered = running.scope().enter(Caller::Handler);
             if let Err(failure) = check_may_start(&running) {
-                return verdict(Err(failure));
+                return to_verdict(Err(failure));
             }
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
-                Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
-                Ok(Err(error)) => verdict(Err(failure(error, &running))),
-                Err(panic) => verdict(Err(panicked(panic.as_ref(), &running))),
+                Ok(Ok(output)) => to_verdict(check_result_size(H::to_bytes(output), limit)),
+                Ok(Err(error)) => to_verdict(Err(failure(error, &running))),
+                Err(panic) => to_verdict(Err(panic_failure(panic.as_ref(), &running))),
             }
         };
         THREADS.run(work).boxed()
@@ -105,14 +106,14 @@ pub(super) fn check_may_start(context: &Context) -> Result<(), Failure> {
 /// Keeps a handler's panics from its worker, also those of its destructors and of its error's
 /// `Display`.
 struct Contained<'a> {
-    future: BoxFuture<'static, Ended>,
+    future: BoxFuture<'static, AttemptResult>,
     context: &'a Context,
 }
 
 impl Contained<'_> {
-    async fn run(mut self) -> Ended {
+    async fn run(mut self) -> AttemptResult {
         let ended = AssertUnwindSafe(&mut self.future).catch_unwind().await;
-        ended.unwrap_or_else(|panic| verdict(Err(panicked(panic.as_ref(), self.context))))
+        ended.unwrap_or_else(|panic| to_verdict(Err(panic_failure(panic.as_ref(), self.context))))
     }
 }
 
@@ -120,7 +121,7 @@ impl Drop for Contained<'_> {
     fn drop(&mut self) {
         let future = std::mem::replace(&mut self.future, pending().boxed());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
-            let failure = panicked(panic.as_ref(), self.context);
+            let failure = panic_failure(panic.as_ref(), self.context);
             log::warn!("job {} was abandoned, and {}", self.context.id(), failure.message());
         }
     }
@@ -131,7 +132,7 @@ pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
     assignment: Attempt,
-) -> BoxFuture<'static, Ended> {
+) -> BoxFuture<'static, AttemptResult> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => {
             // Defer the call, so that all of the handler runs on the application's runtime.
@@ -150,12 +151,12 @@ pub(crate) fn run(
         (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    failed(Failure::new(why))
+    fail_immediately(Failure::new(why))
 }
 
 /// Fails an attempt without running a handler.
-pub(super) fn failed(failure: Failure) -> BoxFuture<'static, Ended> {
-    futures::future::ready(verdict(Err(failure))).boxed()
+pub(super) fn fail_immediately(failure: Failure) -> BoxFuture<'static, AttemptResult> {
+    futures::future::ready(to_verdict(Err(failure))).boxed()
 }
 
 fn failure(error: impl HandlerError, context: &Context) -> Failure {
@@ -163,7 +164,7 @@ fn failure(error: impl HandlerError, context: &Context) -> Failure {
 }
 
 /// An oversized result fails the attempt, because a partial result is worse than none.
-fn fitting(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
+fn check_result_size(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
     if output.len() <= limit {
         return Ok(output);
     }
@@ -175,23 +176,25 @@ fn fitting(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
 }
 
 /// Converts a handler's result to a verdict. An oversized error is truncated.
-fn verdict(handled: Result<Bytes, Failure>) -> Ended {
+fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
     let next = handled.as_ref().err().map(Failure::next).unwrap_or_default();
     let (completed, output, error) = match handled {
         Ok(output) => (true, output, None),
-        Err(error) => (false, Bytes::new(), Some(cut(error.message(), ERROR_BYTES_MAX).to_owned())),
+        Err(error) => {
+            (false, Bytes::new(), Some(truncate(error.message(), ERROR_BYTES_MAX).to_owned()))
+        }
     };
     let layout = Layout::NONE;
     (Verdict { completed, exit_code: None, output, output_cut: false, error, layout }, next)
 }
 
 /// Logs where the handler panicked, if that is known, and returns the attempt's failure.
-fn panicked(panic: &(dyn Any + Send), context: &Context) -> Failure {
+fn panic_failure(panic: &(dyn Any + Send), context: &Context) -> Failure {
     let text = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned());
-    if let Some(trace) = panic_trace::take(text.as_deref().unwrap_or_default()) {
+    if let Some(trace) = panic_trace::take_trace(text.as_deref().unwrap_or_default()) {
         context.log(redact(&trace));
     }
     Failure::new(format!("the handler panicked: {}", text.as_deref().unwrap_or("no message")))
@@ -230,15 +233,15 @@ mod tests {
     }
 
     fn handle(handler: Handler, body: Body) -> Verdict {
-        ended(handler, body).0
+        run_to_result(handler, body).0
     }
 
-    fn ended(handler: Handler, body: Body) -> Ended {
+    fn run_to_result(handler: Handler, body: Body) -> AttemptResult {
         let (attempt, _hold) = start(handler, body);
         tasks::block_on(attempt)
     }
 
-    fn start(handler: Handler, body: Body) -> (BoxFuture<'static, Ended>, ContextHandle) {
+    fn start(handler: Handler, body: Body) -> (BoxFuture<'static, AttemptResult>, ContextHandle) {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
         let (assignment, lease) = (assignment(body), Lease::default());
         lease.set(Moment::NEVER);
@@ -252,7 +255,7 @@ mod tests {
         const SLOTS: usize = 600;
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let deadline = clock::now().after(Duration::from_secs(60));
-        let handler = of_blocking(move |_, _| {
+        let handler = from_blocking(move |_, _| {
             STARTED.fetch_add(1, Ordering::SeqCst);
             while STARTED.load(Ordering::SeqCst) < SLOTS && clock::now() < deadline {
                 std::thread::sleep(Duration::from_millis(100));
@@ -266,7 +269,7 @@ mod tests {
 
     #[test]
     fn blocking_handler_does_not_start_once_it_is_abandoned() {
-        let handler = of_blocking(|_, _| Ok::<_, String>(()));
+        let handler = from_blocking(|_, _| Ok::<_, String>(()));
         let (attempt, hold) = start(handler, Body::Payload(Bytes::new()));
         hold.mark_abandoned(Abandoned::TimedOut);
         assert!(!tasks::block_on(attempt).0.completed);
@@ -280,8 +283,8 @@ mod tests {
                 panic!("no text")
             }
         }
-        let asynchronous = of_async(|_, _| async { Err::<Bytes, _>(Unprintable) });
-        for handler in [asynchronous, of_blocking(|_, _| Err::<Bytes, _>(Unprintable))] {
+        let asynchronous = from_async(|_, _| async { Err::<Bytes, _>(Unprintable) });
+        for handler in [asynchronous, from_blocking(|_, _| Err::<Bytes, _>(Unprintable))] {
             let error = handle(handler, Body::Payload(Bytes::new())).error.unwrap();
             assert_eq!(error, "the handler panicked: no text");
         }
@@ -290,16 +293,16 @@ mod tests {
     #[test]
     fn handler_that_panics_fails_its_attempt_alone() {
         let payload = || Body::Payload(Bytes::from_static(b"x"));
-        let early = of_async(|_, _| {
+        let early = from_async(|_, _| {
             if true {
                 panic!("early {}", 1);
             }
             async { Ok::<_, String>("") }
         });
         let late =
-            of_async(|_, _| async { if true { panic!("late") } else { Ok::<_, String>("") } });
+            from_async(|_, _| async { if true { panic!("late") } else { Ok::<_, String>("") } });
         let blocking =
-            of_blocking(|_, _| if true { panic!("blocking") } else { Ok::<_, String>("") });
+            from_blocking(|_, _| if true { panic!("blocking") } else { Ok::<_, String>("") });
         for (handler, text) in [(early, "early 1"), (late, "late"), (blocking, "blocking")] {
             let verdict = handle(handler, payload());
             assert!(!verdict.completed);
@@ -309,7 +312,7 @@ mod tests {
 
     #[test]
     fn result_too_long_fails_its_attempt_and_an_error_keeps_its_start() {
-        let echo = of_async(|_, payload: Bytes| async move { Ok::<_, String>(payload) });
+        let echo = from_async(|_, payload: Bytes| async move { Ok::<_, String>(payload) });
         let result = |bytes| Body::Payload(Bytes::from(vec![b'a'; bytes]));
         let whole = handle(Arc::clone(&echo), result(OUTPUT_BYTES_MAX));
         assert!(whole.completed && !whole.output_cut && whole.output.len() == OUTPUT_BYTES_MAX);
@@ -317,14 +320,14 @@ mod tests {
         assert!(!long.completed && long.output.is_empty());
         let error = long.error.unwrap();
         assert!(error.starts_with("the result has 16385 bytes"), "{error}");
-        let wrong = of_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
+        let wrong = from_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
         let error = handle(wrong, Body::Payload(Bytes::new())).error.unwrap();
         assert_eq!(error.len(), ERROR_BYTES_MAX);
     }
 
     #[test]
     fn a_log_is_not_added_to_a_result_that_an_old_cluster_may_store() {
-        let handler = of_blocking(|job: Context, payload: Bytes| {
+        let handler = from_blocking(|job: Context, payload: Bytes| {
             job.log("hello");
             if payload.is_empty() { Err("empty") } else { Ok(payload) }
         });
@@ -335,7 +338,7 @@ mod tests {
     #[test]
     fn a_handler_may_return_nothing() {
         let verdict =
-            handle(of_async(|_, _| async { Ok::<_, String>(()) }), Body::Payload("x".into()));
+            handle(from_async(|_, _| async { Ok::<_, String>(()) }), Body::Payload("x".into()));
         assert!(verdict.completed && verdict.output.is_empty());
     }
 
@@ -349,15 +352,15 @@ mod tests {
             (Failure::hold_group(days(1), "no"), NextStep::HoldGroup(86_400_000), "no"),
             (Failure::retry_after(days(31), "no"), NextStep::Usual, too_long),
         ] {
-            let handler = of_blocking(move |_, _| Err::<Bytes, _>(failure.clone()));
+            let handler = from_blocking(move |_, _| Err::<Bytes, _>(failure.clone()));
             let expected = (Verdict::failed(error.into()), next);
-            assert_eq!(ended(handler, Body::Payload(Bytes::new())), expected);
+            assert_eq!(run_to_result(handler, Body::Payload(Bytes::new())), expected);
         }
     }
 
     #[test]
     fn command_given_to_a_handler_fails_with_the_reason() {
-        let never = of_async(|_, _| async { Ok::<_, String>("") });
+        let never = from_async(|_, _| async { Ok::<_, String>("") });
         let error = handle(never, Body::Command(vec!["true".into()])).error.unwrap();
         assert_eq!(error, "this worker cannot run commands");
     }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     /// Returns the stored log, and whether it is marked as truncated.
-    fn stored(lines: &[&str], output_max: usize) -> (String, bool) {
+    fn stored_log(lines: &[&str], output_max: usize) -> (String, bool) {
         let mut log = JobLog::default();
         lines.iter().for_each(|line| log.push_line(line));
         let mut verdict = Verdict { output: "42".into(), ..Verdict::failed(String::new()) };
@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn a_log_keeps_its_end_and_never_displaces_the_result() {
-        assert_eq!(stored(&[], 2), (String::new(), false));
-        assert_eq!(stored(&["é", "b"], 7), ("é\nb\n".into(), false));
-        assert_eq!(stored(&["é", "b"], 6), ("\nb\n".into(), true));
-        assert_eq!(stored(&["é", "b"], 2), (String::new(), true));
-        let (text, is_truncated) = stored(&[&"é".repeat(LOG_BYTES_MAX), "last"], 1 << 20);
+        assert_eq!(stored_log(&[], 2), (String::new(), false));
+        assert_eq!(stored_log(&["é", "b"], 7), ("é\nb\n".into(), false));
+        assert_eq!(stored_log(&["é", "b"], 6), ("\nb\n".into(), true));
+        assert_eq!(stored_log(&["é", "b"], 2), (String::new(), true));
+        let (text, is_truncated) = stored_log(&[&"é".repeat(LOG_BYTES_MAX), "last"], 1 << 20);
         assert!(is_truncated && text.len() == LOG_BYTES_MAX && text.ends_with("é\nlast\n"));
     }
 }

@@ -14,7 +14,9 @@ use crate::client::json::{CHAIN, FAN_IN, TASK, TASK_INPUT, decode, encode};
 use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::client::worker::handler::{Handler, check_may_start, failed, of_async, of_blocking};
+use crate::client::worker::handler::{
+    Handler, check_may_start, fail_immediately, from_async, from_blocking,
+};
 use crate::phrases::NOT_UNDERSTOOD;
 use crate::tasks;
 use crate::types::QueueName;
@@ -44,7 +46,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
-        self.serve(queue.as_ref(), of_json(handler))
+        self.serve(queue.as_ref(), from_json(handler))
     }
 
     /// Like [`Worker::json`], for a handler that blocks. See [`Worker::queue_blocking`].
@@ -55,7 +57,7 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
-        self.serve(queue.as_ref(), of_json_blocking(handler))
+        self.serve(queue.as_ref(), from_json_blocking(handler))
     }
 
     /// Like [`Worker::json`], but only for the jobs whose [`Job::task`](crate::Job::task) is
@@ -73,7 +75,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
-        self.add_task(queue.as_ref(), name, of_json(handler))
+        self.add_task(queue.as_ref(), name, from_json(handler))
     }
 
     /// Like [`Worker::task`], for a handler that blocks. See [`Worker::queue_blocking`].
@@ -84,7 +86,7 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
-        self.add_task(queue.as_ref(), name, of_json_blocking(handler))
+        self.add_task(queue.as_ref(), name, from_json_blocking(handler))
     }
 
     fn add_task(mut self, queue: &str, name: &str, handler: Handler) -> Self {
@@ -96,7 +98,9 @@ impl Worker {
             self.handlers.remove(&queue);
         }
         if tasks.insert(name.to_owned(), handler).is_some() {
-            self.record_fault(format!("the task {name:?} has two handlers in the queue {queue:?}"));
+            self.record_config_error(format!(
+                "the task {name:?} has two handlers in the queue {queue:?}"
+            ));
         }
         self.tasks.insert(queue.to_owned(), tasks.clone());
         self.serve(queue, dispatcher(tasks))
@@ -111,7 +115,7 @@ impl Context {
     /// The failure is final if an input did not complete, was purged or does not match `T`, or if
     /// the results exceed 256 MiB. If the cluster is unavailable, the failure is a delayed retry.
     pub async fn json_inputs<T: DeserializeOwned>(&self) -> Result<Vec<T>, Failure> {
-        decode(&array(&results(self).await?))
+        decode(&json_array(&input_results(self).await?))
             .map_err(|why| Failure::final_(format!("cannot parse the inputs: {why}")))
     }
 }
@@ -119,7 +123,7 @@ impl Context {
 fn dispatcher(tasks: Tasks) -> Handler {
     Arc::new(move |context, payload| {
         let Some(name) = context.meta().get(TASK) else {
-            return failed(Failure::final_(
+            return fail_immediately(Failure::final_(
                 "the job names no task: submit it with --meta task=NAME",
             ));
         };
@@ -127,7 +131,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
             Some(handler) => handler(context, payload),
             None => {
                 let why = format!("{NOT_UNDERSTOOD}know the task {name}");
-                failed(declined(why))
+                fail_immediately(decline(why))
             }
         }
     })
@@ -135,11 +139,11 @@ fn dispatcher(tasks: Tasks) -> Handler {
 
 /// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
 /// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
-fn declined(why: String) -> Failure {
+fn decline(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }
 
-fn of_json<H, A, F, R>(handler: H) -> Handler
+fn from_json<H, A, F, R>(handler: H) -> Handler
 where
     H: Fn(Context, A) -> F + Send + Sync + 'static,
     A: DeserializeOwned + Send,
@@ -147,30 +151,33 @@ where
     R: Serialize,
 {
     let handler = Arc::new(handler);
-    of_async(move |context: Context, payload| {
+    from_async(move |context: Context, payload| {
         let handler = Arc::clone(&handler);
         async move {
-            let argument = argument(&context, payload).await?;
+            let argument = decode_argument(&context, payload).await?;
             let result = handler(context.clone(), argument).await?;
             encode_result(&context, &result)
         }
     })
 }
 
-fn of_json_blocking<H, A, R>(handler: H) -> Handler
+fn from_json_blocking<H, A, R>(handler: H) -> Handler
 where
     H: Fn(Context, A) -> Result<R, Failure> + Send + Sync + 'static,
     A: DeserializeOwned,
     R: Serialize,
 {
-    of_blocking(move |context: Context, payload| {
-        let argument = tasks::block_on(argument(&context, payload))?;
+    from_blocking(move |context: Context, payload| {
+        let argument = tasks::block_on(decode_argument(&context, payload))?;
         check_may_start(&context)?;
         encode_result(&context, &handler(context.clone(), argument)?)
     })
 }
 
-async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Result<A, Failure> {
+async fn decode_argument<A: DeserializeOwned>(
+    context: &Context,
+    payload: Bytes,
+) -> Result<A, Failure> {
     let text = match context.meta().get(TASK_INPUT) {
         // Python submits a call without arguments as `{}`, which `()` does not match.
         None if payload == "{}" => match decode::<A>(b"null") {
@@ -184,8 +191,8 @@ async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Res
                  return them from the previous step",
             ));
         }
-        Some(FAN_IN) => array(&results(context).await?),
-        Some(CHAIN) => match results(context).await?.as_slice() {
+        Some(FAN_IN) => json_array(&input_results(context).await?),
+        Some(CHAIN) => match input_results(context).await?.as_slice() {
             [only] => only.clone(),
             all => {
                 let count = all.len();
@@ -200,13 +207,13 @@ async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Res
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => declined(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
+        true => decline(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }
 
 /// Returns the results of the job's inputs. Each is exactly one JSON value.
-async fn results(context: &Context) -> Result<Vec<Bytes>, Failure> {
+async fn input_results(context: &Context) -> Result<Vec<Bytes>, Failure> {
     let unread = |error: Error| match error.is_retryable() {
         true => Failure::retry_after(RETRY_DELAY, error),
         false => Failure::final_(error),
@@ -226,7 +233,7 @@ async fn results(context: &Context) -> Result<Vec<Bytes>, Failure> {
     Ok(results)
 }
 
-fn array(values: &[Bytes]) -> Bytes {
+fn json_array(values: &[Bytes]) -> Bytes {
     [b"[".as_slice(), &values.join(&b','), b"]"].concat().into()
 }
 

@@ -66,14 +66,14 @@ impl LiveLogs {
     fn try_read(&self, read: &OutputRead) -> OutputAnswer {
         let State { logs, lingering } = &mut *self.state();
         let live = logs.get_mut(&read.fence).filter(|it| it.job == read.job && !read.full);
-        let Some(live) = live else { return read.answer(Found::Nothing) };
+        let Some(live) = live else { return read.empty_response(Found::Nothing) };
         live.was_read = true;
         let (from, bytes) =
             live.log.lock().unwrap_or_else(PoisonError::into_inner).since(read.from);
         if bytes.is_empty() && lingering.contains_key(&read.fence) {
-            return read.answer(Found::Ended);
+            return read.empty_response(Found::Ended);
         }
-        OutputAnswer { attempt: live.attempt, from, bytes, ..read.answer(Found::Output) }
+        OutputAnswer { attempt: live.attempt, from, bytes, ..read.empty_response(Found::Output) }
     }
 }
 

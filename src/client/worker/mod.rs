@@ -42,13 +42,16 @@ use crate::client::inputs::InputSource;
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
 use crate::client::worker::executor::{AttemptFuture, Spawner};
-use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::handler::{
+    AttemptResult, Handler, Handlers, from_async, from_blocking, run,
+};
 use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
-    Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
+    CallTag, DriverAction, Interruption, JobSource, Profile, RunnerKind, StopReason, StopReport,
+    Timing, WorkerProtocol,
 };
 use crate::jobs::job::attempt;
 use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
@@ -150,7 +153,7 @@ impl Worker {
         F: Future<Output = Result<O, E>> + Send + 'static,
         E: HandlerError,
     {
-        self.serve(queue.as_ref(), of_async::<H, _, F, O, E>(handler))
+        self.serve(queue.as_ref(), from_async::<H, _, F, O, E>(handler))
     }
 
     /// Serves a queue with a blocking handler.
@@ -163,7 +166,7 @@ impl Worker {
         queue: impl AsRef<str>,
         handler: impl Fn(Context, Bytes) -> Result<O, E> + Returns<H, O> + Send + Sync + 'static,
     ) -> Self {
-        self.serve(queue.as_ref(), of_blocking::<H, _, O, E>(handler))
+        self.serve(queue.as_ref(), from_blocking::<H, _, O, E>(handler))
     }
 
     /// Runs each attempt in its own task, so that async handlers can use several cores. On tokio,
@@ -185,10 +188,12 @@ impl Worker {
         match QueueName::new(queue) {
             Ok(name) => {
                 if self.handlers.insert(name, handler).is_some() {
-                    self.record_fault(format!("the queue {queue:?} has two handlers"));
+                    self.record_config_error(format!("the queue {queue:?} has two handlers"));
                 }
             }
-            Err(error) => self.record_fault(format!("invalid queue name {queue:?}: {error}")),
+            Err(error) => {
+                self.record_config_error(format!("invalid queue name {queue:?}: {error}"))
+            }
         }
         self
     }
@@ -207,7 +212,9 @@ impl Worker {
     pub fn tag(mut self, tag: impl AsRef<str>) -> Self {
         match Tag::new(tag.as_ref()) {
             Ok(tag) => self.tags.push(tag),
-            Err(error) => self.record_fault(format!("invalid tag {:?}: {error}", tag.as_ref())),
+            Err(error) => {
+                self.record_config_error(format!("invalid tag {:?}: {error}", tag.as_ref()))
+            }
         }
         self
     }
@@ -244,7 +251,7 @@ impl Worker {
         self
     }
 
-    fn record_fault(&mut self, fault: String) {
+    fn record_config_error(&mut self, fault: String) {
         self.fault.get_or_insert(fault);
     }
 
@@ -259,7 +266,9 @@ impl Worker {
             _ if !(1..=WORKER_SLOTS_MAX).contains(&self.slots) => {
                 Some(format!("{} slots: expected 1 to {WORKER_SLOTS_MAX}", self.slots))
             }
-            _ => Tags::new(self.tags.iter().cloned()).fault().or_else(|| self.resources.fault()),
+            _ => Tags::new(self.tags.iter().cloned())
+                .fault()
+                .or_else(|| self.resources.validation_error()),
         };
         if let Some(fault) = fault {
             return Err(Error::Invalid(fault));
@@ -309,14 +318,14 @@ impl Worker {
             serves: Serves::Payloads(self.handlers.keys().cloned().collect()),
             tags: Tags::new(self.tags),
             slots: self.slots,
-            source: Source::LongPoll,
-            runs: Runs::Handlers,
+            source: JobSource::LongPoll,
+            runs: RunnerKind::Handlers,
             timing: self.timing,
             process: ProcessSecret::random(),
             resources: self.resources,
             selection: Selection::default(),
         };
-        let first = Incarnation::first(clock::wall(), fastrand::u64(..));
+        let first = Incarnation::first(clock::wall_time(), fastrand::u64(..));
         let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
@@ -339,7 +348,7 @@ impl Worker {
             logs,
             grace: self.grace,
         };
-        let work = shift.work(protocol, endings, woken, stopped.map(drop)).boxed();
+        let work = shift.run(protocol, endings, woken, stopped.map(drop)).boxed();
         let shutdown = shutdown.map(|()| is_stopping.store(true, Ordering::Release));
         let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
         drop(output);
@@ -350,19 +359,19 @@ impl Worker {
 }
 
 /// A call in flight, tagged with its purpose.
-type PendingCall = BoxFuture<'static, (Ask, Result<Reply, Error>)>;
+type PendingCall = BoxFuture<'static, (CallTag, Result<Reply, Error>)>;
 
 /// How the future of an attempt has ended.
 enum Outcome {
-    Finished(Ended),
+    Finished(AttemptResult),
     Abandoned,
     /// The shutdown began before the handler did.
-    Unstarted,
+    NotStarted,
 }
 
 struct Running {
     abort: AbortHandle,
-    hold: ContextHandle,
+    context: ContextHandle,
     fence: Fence,
     logs: Arc<LiveLogs>,
 }
@@ -371,7 +380,7 @@ impl Drop for Running {
     /// Abandons the attempt. This also runs when the whole worker is dropped. Abandoning a finished
     /// attempt is harmless.
     fn drop(&mut self) {
-        self.hold.mark_abandoned(Abandoned::TakenAway);
+        self.context.mark_abandoned(Abandoned::TakenAway);
         self.abort.abort();
         self.logs.end(self.fence);
     }
@@ -399,7 +408,7 @@ struct WorkerLoop {
 }
 
 impl WorkerLoop {
-    async fn work(
+    async fn run(
         mut self,
         mut protocol: WorkerProtocol,
         mut endings: mpsc::UnboundedReceiver<(Fence, Outcome)>,
@@ -420,32 +429,32 @@ impl WorkerLoop {
             }
             self.lease.set(protocol.lease_end());
             let now = clock::now();
-            for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.is_gone(now)) {
-                protocol.logged(fence, weak.log());
-                protocol.stopped(fence);
+            for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.has_stopped(now)) {
+                protocol.on_log(fence, weak.log());
+                protocol.on_stopped(fence);
             }
             if protocol.is_grace_over(now) {
                 for (fence, running) in &self.running {
-                    protocol.note_steps(*fence, running.hold.close_steps());
+                    protocol.record_steps(*fence, running.context.close_steps());
                 }
             }
             self.finish_returned(&mut protocol, now);
             for order in protocol.step(now) {
                 match order {
-                    Order::Call { ask, request, timeout } => {
+                    DriverAction::Call { tag, request, timeout } => {
                         let client =
                             if request.is_bulky() { &self.bulk_client } else { &self.client };
                         let client = client.clone();
                         let options = CallOptions::timeout(timeout);
                         calls.push(
-                            async move { (ask, client.call(request, options).await) }.boxed(),
+                            async move { (tag, client.call(request, options).await) }.boxed(),
                         );
                     }
-                    Order::Start(assignment) => self.start(assignment),
-                    Order::Prolong(fence, lease_ms) => {
-                        self.running.get(&fence).inspect(|it| it.hold.prolong(lease_ms));
+                    DriverAction::Start(assignment) => self.start(assignment),
+                    DriverAction::ExtendLease(fence, lease_ms) => {
+                        self.running.get(&fence).inspect(|it| it.context.extend_lease(lease_ms));
                     }
-                    Order::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
+                    DriverAction::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
                 }
             }
             if let Some(report) = protocol.stop_report() {
@@ -460,14 +469,14 @@ impl WorkerLoop {
                 timer_at = wake_at;
             }
             futures::select! {
-                (ask, answer) = calls.select_next_some() => {
+                (tag, answer) = calls.select_next_some() => {
                     let now = clock::now();
                     if let Err(error) = &answer
-                        && let Some(warning) = outages.check(ask, error, now)
+                        && let Some(warning) = outages.check(tag, error, now)
                     {
                         log::warn!("{warning}");
                     }
-                    protocol.on_response(ask, answer, now);
+                    protocol.on_response(tag, answer, now);
                 }
                 first = endings.select_next_some() => {
                     let now = clock::now();
@@ -494,7 +503,7 @@ impl WorkerLoop {
     /// A handler that has returned keeps its outcome. An abort only ends the wait for its steps.
     fn finish_returned(&mut self, protocol: &mut WorkerProtocol, now: Moment) {
         for fence in protocol.due_aborts(now) {
-            if let Some(context) = self.running.get(&fence).map(|it| it.hold.context())
+            if let Some(context) = self.running.get(&fence).map(|it| it.context.context())
                 && let Some((mut verdict, next)) = context.scope().take_outcome()
             {
                 context.add_log_to(&mut verdict);
@@ -514,31 +523,31 @@ impl WorkerLoop {
         let (verdict, step) = match outcome {
             Outcome::Finished(ended) => ended,
             Outcome::Abandoned => return,
-            Outcome::Unstarted => {
+            Outcome::NotStarted => {
                 if self.running.remove(&fence).is_some() {
-                    protocol.unstarted(fence, "its worker was not accepting jobs");
+                    protocol.on_not_started(fence, "its worker was not accepting jobs");
                 }
                 return;
             }
         };
         let Some(running) = self.running.remove(&fence) else { return };
         // The handler detected that the lease had expired, and may have returned early.
-        if running.hold.is_marked_abandoned() {
-            let log = running.hold.weak_handle().log();
-            return protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
+        if running.context.is_marked_abandoned() {
+            let log = running.context.weak_handle().log();
+            return protocol.on_interrupted(fence, Interruption::LeaseExpired, Some(log));
         }
         if let Some(error) = &verdict.error {
-            log_failure(&running.hold.context(), error, step);
+            log_failure(&running.context.context(), error, step);
         }
         protocol.finish_with_next_step(fence, verdict, step, now);
     }
 
     fn forward_updates(&self, fence: Fence, protocol: &mut WorkerProtocol, now: Moment) {
-        let Some(updates) = self.running.get(&fence).map(|it| it.hold.take_updates()) else {
+        let Some(updates) = self.running.get(&fence).map(|it| it.context.take_updates()) else {
             return;
         };
-        if updates.more > Duration::ZERO {
-            protocol.extend(fence, updates.more);
+        if updates.extension > Duration::ZERO {
+            protocol.extend_timeout(fence, updates.extension);
         }
         if let Some(progress) = updates.progress {
             protocol.queue_progress(fence, progress, now);
@@ -547,13 +556,13 @@ impl WorkerLoop {
 
     fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
         if let Some(running) = self.running.remove(&fence) {
-            running.hold.mark_abandoned(why);
+            running.context.mark_abandoned(why);
             if why == Abandoned::TimedOut {
-                log_failure(&running.hold.context(), "timed out", NextStep::Usual);
+                log_failure(&running.context.context(), "timed out", NextStep::Usual);
             }
-            let weak = running.hold.weak_handle();
+            let weak = running.context.weak_handle();
             // The handler may not stop before the attempt is reported.
-            protocol.logged(fence, weak.log());
+            protocol.on_log(fence, weak.log());
             self.abandoned.insert(fence, weak);
         }
     }
@@ -571,11 +580,12 @@ impl WorkerLoop {
         self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
         let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let (ended, is_stopping) = (self.ended.clone(), Arc::clone(&self.is_stopping));
-        self.running.insert(fence, Running { abort, hold, fence, logs: Arc::clone(&self.logs) });
+        self.running
+            .insert(fence, Running { abort, context: hold, fence, logs: Arc::clone(&self.logs) });
         let attempt = async move {
             let outcome = if is_stopping.load(Ordering::Acquire) {
                 drop(handling);
-                Outcome::Unstarted
+                Outcome::NotStarted
             } else {
                 handling.await.map_or(Outcome::Abandoned, Outcome::Finished)
             };

@@ -7,7 +7,7 @@ use log::Level;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker::context::Context;
-use crate::client::worker_protocol::Ask;
+use crate::client::worker_protocol::CallTag;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::terminal::printable;
 
@@ -42,10 +42,10 @@ pub(super) struct OutageWarnings {
 
 impl OutageWarnings {
     /// Returns the warning for a failed call, if one is due.
-    pub(super) fn check(&mut self, ask: Ask, error: &Error, now: Moment) -> Option<String> {
-        let is_report = ask == Ask::Report;
+    pub(super) fn check(&mut self, tag: CallTag, error: &Error, now: Moment) -> Option<String> {
+        let is_report = tag == CallTag::Report;
         let is_outage = error.refusal().is_none() || error.is_retryable();
-        if !(is_report || matches!(ask, Ask::Register { .. }))
+        if !(is_report || matches!(tag, CallTag::Register { .. }))
             || !is_outage
             || now < self.quiet_until
         {
@@ -85,10 +85,10 @@ mod tests {
     #[test]
     fn an_outage_is_reported_every_thirty_seconds() {
         let (mut warnings, error) = (OutageWarnings::default(), Error::NoLeader(Box::default()));
-        assert_eq!(warnings.check(Ask::Progress { fence: Fence(1) }, &error, Moment(0)), None);
-        let warning = warnings.check(Ask::Report, &error, Moment(0)).unwrap();
+        assert_eq!(warnings.check(CallTag::Progress { fence: Fence(1) }, &error, Moment(0)), None);
+        let warning = warnings.check(CallTag::Report, &error, Moment(0)).unwrap();
         assert!(warning.starts_with("the worker cannot report its results"), "{warning}");
-        assert_eq!(warnings.check(Ask::Report, &error, Moment(29_999)), None);
-        assert!(warnings.check(Ask::Report, &error, Moment(30_000)).is_some());
+        assert_eq!(warnings.check(CallTag::Report, &error, Moment(29_999)), None);
+        assert!(warnings.check(CallTag::Report, &error, Moment(30_000)).is_some());
     }
 }

@@ -22,10 +22,10 @@ use crate::wire::output::relay::{OutputAnswer, OutputRead};
 const READS_MAX: usize = 1024;
 
 /// Timeout of a request, in addition to its wait.
-const CALL_TIME: Duration = Duration::from_secs(6);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Timeout of an answer. The reader has given up by then.
-const ANSWER_TIME: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The answers in flight should arrive within this time, which is half of what a leader allows.
 const TRANSFER_MS: usize = 750;
@@ -37,7 +37,7 @@ const WINDOW_BYTES_MIN: usize = 32 << 10;
 const WINDOW_GROWTH: usize = 4;
 
 /// An answer may have this much output even if the [`Window`] is full.
-const PIECE_BYTES_MIN: usize = 4 << 10;
+const CHUNK_BYTES_MIN: usize = 4 << 10;
 
 /// The pause after a failed poll doubles from the first of these values to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The interval between checks for a new leader. These checks send nothing.
-const LEADER_CHECK: Duration = Duration::from_millis(250);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The output of a worker's attempts.
 pub(crate) trait OutputSource: Send + Sync {
@@ -76,20 +76,20 @@ async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) ->
         let leader = client.known_leader();
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
         // for the first answer.
-        let (answers, worker) = (client.sibling(), worker.clone());
+        let (response_client, worker) = (client.sibling(), worker.clone());
         let (source, window) = (Arc::clone(&source), Mutex::default());
-        let reader = Arc::new(Reader { answers, worker, source, window });
+        let reader = Arc::new(Reader { response_client, worker, source, window });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
             never = keep_polling(&client, &reader).fuse() => return never,
-            () = new_leader(&client, leader).fuse() => {}
+            () = wait_for_new_leader(&client, leader).fuse() => {}
         }
     }
 }
 
-async fn new_leader(client: &Client, old: Option<Addr>) {
+async fn wait_for_new_leader(client: &Client, old: Option<Addr>) {
     while client.known_leader() == old {
-        tasks::sleep(LEADER_CHECK).await;
+        tasks::sleep(LEADER_CHECK_INTERVAL).await;
     }
 }
 
@@ -115,13 +115,13 @@ async fn keep_polling(client: &Client, reader: &Arc<Reader>) -> Infallible {
 async fn poll(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
     let (worker, wait_ms) = (reader.worker.clone(), WAIT_MS_MAX);
     let request = Request::ServeOutput { worker, answer: None, wait_ms };
-    let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIME);
+    let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIMEOUT);
     let Reply::OutputWanted(wanted) = client.call(request, options).await? else {
         return Err(unexpected_reply());
     };
     let (count, room) = (wanted.reads.len(), READS_MAX.saturating_sub(Arc::strong_count(&reader)));
     for read in wanted.reads.into_iter().take(room) {
-        tasks::spawn(Arc::clone(&reader).answer(read));
+        tasks::spawn(Arc::clone(&reader).respond(read));
     }
     Ok(count)
 }
@@ -132,7 +132,7 @@ fn is_unsupported(error: &Error) -> bool {
 
 /// The state that the reads in progress share.
 struct Reader {
-    answers: Client,
+    response_client: Client,
     worker: WorkerId,
     source: Arc<dyn OutputSource>,
     window: Mutex<Window>,
@@ -143,14 +143,16 @@ impl Reader {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn answer(self: Arc<Self>, read: OutputRead) {
+    async fn respond(self: Arc<Self>, read: OutputRead) {
         let mut answer = self.source.read(&read).await;
         let transfer = self.window().begin(answer.bytes.len());
         truncate(&mut answer, transfer.bytes);
         let answer = Some(Box::new(answer));
         let request = Request::ServeOutput { worker: self.worker.clone(), answer, wait_ms: 0 };
         let began = clock::now();
-        if let Err(error) = self.answers.call_until(request, None, began.after(ANSWER_TIME)).await {
+        if let Err(error) =
+            self.response_client.call_until(request, None, began.after(RESPONSE_TIMEOUT)).await
+        {
             log::debug!("cannot send the output of job {}: {error}", read.job);
         }
         self.window().end(transfer, clock::now().since(began));
@@ -185,7 +187,7 @@ struct Transfer {
 impl Window {
     fn begin(&mut self, wanted: usize) -> Transfer {
         let room = self.bytes.max(WINDOW_BYTES_MIN).saturating_sub(self.in_flight);
-        let bytes = wanted.min(room.max(PIECE_BYTES_MIN));
+        let bytes = wanted.min(room.max(CHUNK_BYTES_MIN));
         self.in_flight += bytes;
         Transfer { bytes, in_flight: self.in_flight }
     }
@@ -205,11 +207,11 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::output::relay::ANSWER_BYTES_MAX;
+    use crate::wire::output::relay::RESPONSE_BYTES_MAX;
 
     /// Lets the readers read at once, and returns the bytes and milliseconds of their round.
-    fn round(window: &mut Window, readers: usize, bytes_per_ms: usize) -> (usize, u64) {
-        let transfers: Vec<_> = (0..readers).map(|_| window.begin(ANSWER_BYTES_MAX)).collect();
+    fn simulate_round(window: &mut Window, readers: usize, bytes_per_ms: usize) -> (usize, u64) {
+        let transfers: Vec<_> = (0..readers).map(|_| window.begin(RESPONSE_BYTES_MAX)).collect();
         let took_ms = |bytes: usize| 80 + (bytes / bytes_per_ms) as u64;
         let total = window.in_flight;
         for transfer in transfers {
@@ -222,7 +224,7 @@ mod tests {
     fn answers_arrive_in_time_at_one_megabit_with_any_readers() {
         let mut window = Window::default();
         for readers in [1, 1, 1, 6, 6, 12, 1, 1] {
-            let (_, took_ms) = round(&mut window, readers, 125);
+            let (_, took_ms) = simulate_round(&mut window, readers, 125);
             assert!((200..1500).contains(&took_ms), "{took_ms} ms for {readers} readers");
         }
     }
@@ -230,9 +232,9 @@ mod tests {
     #[test]
     fn pieces_grow_on_a_fast_link_and_shrink_when_it_slows_down() {
         let mut window = Window::default();
-        let pieces = [(); 3].map(|()| round(&mut window, 1, 100_000).0);
-        assert_eq!(pieces[2], ANSWER_BYTES_MAX, "{pieces:?}");
-        round(&mut window, 1, 125);
-        assert!(round(&mut window, 1, 125).1 < 1500);
+        let pieces = [(); 3].map(|()| simulate_round(&mut window, 1, 100_000).0);
+        assert_eq!(pieces[2], RESPONSE_BYTES_MAX, "{pieces:?}");
+        simulate_round(&mut window, 1, 125);
+        assert!(simulate_round(&mut window, 1, 125).1 < 1500);
     }
 }

@@ -31,6 +31,6 @@ pub(in crate::client) fn install_hook() {
 
 /// Takes the trace of this thread's latest panic, if that panic had this message. A panic that was
 /// resumed from another thread did not run the hook here.
-pub(super) fn take(message: &str) -> Option<String> {
+pub(super) fn take_trace(message: &str) -> Option<String> {
     LATEST.take().filter(|trace| trace.ends_with(message))
 }

@@ -54,12 +54,12 @@ struct State {
 
 /// Counts a step or a save as running until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Unfinished {
+pub(super) struct RunningGuard {
     scope: Arc<Scope>,
     is_early: bool,
 }
 
-impl Drop for Unfinished {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         let mut state = self.scope.state();
         state.running -= 1;
@@ -71,9 +71,9 @@ impl Drop for Unfinished {
 }
 
 /// Restores [`CALLER`] on drop, also after a panic.
-pub(super) struct Entered(Option<(Caller, usize)>);
+pub(super) struct CallerGuard(Option<(Caller, usize)>);
 
-impl Drop for Entered {
+impl Drop for CallerGuard {
     fn drop(&mut self) {
         CALLER.set(self.0);
     }
@@ -102,7 +102,7 @@ impl Scope {
             state.waker = (state.running > 0).then(|| cx.waker().clone());
             if state.running > 0 { Poll::Pending } else { Poll::Ready(()) }
         });
-        clock::within(clock::now().after(self.kill_after), settled).await;
+        clock::timeout_at(clock::now().after(self.kill_after), settled).await;
         match self.take_outcome() {
             Some(outcome) => outcome,
             None => pending().await,
@@ -125,8 +125,8 @@ impl Scope {
     }
 
     /// Like [`Scope::run_as`], for code that blocks.
-    pub(super) fn enter(&self, caller: Caller) -> Entered {
-        Entered(CALLER.replace(Some((caller, self.address()))))
+    pub(super) fn enter(&self, caller: Caller) -> CallerGuard {
+        CallerGuard(CALLER.replace(Some((caller, self.address()))))
     }
 
     /// Lets only nested steps start from now on, and returns what the steps are doing.
@@ -148,12 +148,12 @@ impl Scope {
     }
 
     /// Records that the handler uses steps or cursors.
-    pub(super) fn note_use(&self) {
+    pub(super) fn mark_has_steps(&self) {
         self.state().has_steps = true;
     }
 
     /// Counts a step as running. Returns `None` if it must not start.
-    pub(super) fn begin_step(self: &Arc<Self>) -> Option<Unfinished> {
+    pub(super) fn begin_step(self: &Arc<Self>) -> Option<RunningGuard> {
         let mut state = self.state();
         let may_be_nested = match CALLER.get().filter(|(_, scope)| *scope == self.address()) {
             Some((caller, _)) => caller == Caller::Step,
@@ -169,13 +169,13 @@ impl Scope {
         let is_early = !state.is_closed;
         state.running += 1;
         state.running_early += usize::from(is_early);
-        Some(Unfinished { scope: Arc::clone(self), is_early })
+        Some(RunningGuard { scope: Arc::clone(self), is_early })
     }
 
     /// Counts a save as running. Its work is done, so it is never held back.
-    pub(super) fn begin_save(self: &Arc<Self>) -> Unfinished {
+    pub(super) fn begin_save(self: &Arc<Self>) -> RunningGuard {
         self.state().running += 1;
-        Unfinished { scope: Arc::clone(self), is_early: false }
+        RunningGuard { scope: Arc::clone(self), is_early: false }
     }
 
     fn address(&self) -> usize {
@@ -193,7 +193,7 @@ mod tests {
 
     fn scope() -> Arc<Scope> {
         let scope = Scope::new(Duration::from_secs(5));
-        scope.note_use();
+        scope.mark_has_steps();
         scope
     }
 

@@ -55,7 +55,7 @@ impl TestAttempt {
     /// cursors are kept, so calling the handler again tests how it resumes.
     #[must_use]
     pub fn attempt(self, number: u32) -> Self {
-        Self::start(self.job, number, self.inputs).resuming(&self.context)
+        Self::start(self.job, number, self.inputs).resume_from(&self.context)
     }
 
     /// Sets the results of the job's inputs, all of which have completed.
@@ -71,7 +71,7 @@ impl TestAttempt {
             is_array: false,
         };
         let inputs = results.into_iter().map(input).collect();
-        Self::start(self.job, self.context.attempt(), inputs).resuming(&self.context)
+        Self::start(self.job, self.context.attempt(), inputs).resume_from(&self.context)
     }
 
     /// Returns the value of a saved step or cursor.
@@ -87,7 +87,7 @@ impl TestAttempt {
 
     /// Takes over the checkpoints of an earlier attempt.
     #[cfg_attr(not(feature = "json"), expect(unused_variables, reason = "steps need JSON"))]
-    fn resuming(self, earlier: &Context) -> Self {
+    fn resume_from(self, earlier: &Context) -> Self {
         #[cfg(feature = "json")]
         self.context.ledger().load(earlier.ledger().saved().into_values());
         self
@@ -117,7 +117,7 @@ impl TestAttempt {
         let options = job.options.as_deref().cloned().unwrap_or_default();
         let needs = options.setup.iter().flat_map(|setup| setup.need.iter());
         let resources = needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect();
-        let details = JobDetails { resources, ..JobDetails::of(&options, attempt) };
+        let details = JobDetails { resources, ..JobDetails::from_options(&options, attempt) };
         let assignment = Attempt {
             id: job.id,
             queue: job.queue.clone(),

@@ -17,7 +17,7 @@ pub enum Abandoned {
 
 impl Abandoned {
     /// Derives the reason from the job status that a node reported.
-    pub(crate) fn by(status: Option<Status>) -> Self {
+    pub(crate) fn from_status(status: Option<Status>) -> Self {
         match status {
             Some(Status::Cancelled) => Self::Cancelled,
             Some(Status::Pending | Status::Running | Status::Completed | Status::Failed) | None => {

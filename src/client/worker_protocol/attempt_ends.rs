@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
-    AttemptState, Interruption, Order, Running, Runs, Steps, WorkerProtocol,
+    AttemptState, DriverAction, Interruption, RunnerKind, RunningAttempt, Steps, WorkerProtocol,
 };
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::Verdict;
@@ -14,19 +14,19 @@ use crate::types::{Fence, Incarnation};
 
 /// Maximum wait for abandoned commands to exit before their jobs may be reassigned. A command that
 /// is still alive after this time continues to occupy its slot.
-const ENDING_TIME: Duration = Duration::from_secs(8);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The time between the end of a worker's lease and the reassignment of its jobs. A worker that
 /// must not delay the cluster waits this long for an attempt to stop.
-const STOP_TIME: Duration = Duration::from_millis(500);
+const STOP_MARGIN: Duration = Duration::from_millis(500);
 
 /// The worker tracks at most this many abandoned handlers until they stop. The leader expires any
 /// untracked attempts.
-const ENDING_HANDLERS_MAX: usize = 4096;
+const STOPPING_HANDLERS_MAX: usize = 4096;
 
 /// An attempt that the worker has abandoned, and that has not stopped yet.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct StoppingAttempt {
     pub(super) attempt: AttemptState,
     why: Interruption,
     /// The incarnation that abandoned the attempt.
@@ -42,7 +42,7 @@ pub(super) struct Ending {
     pub(super) is_awaited: bool,
 }
 
-impl Ending {
+impl StoppingAttempt {
     /// Returns whether the cluster has taken the attempt away, and only waits for it to stop.
     pub(super) fn is_withdrawn(&self) -> bool {
         matches!(self.why, Interruption::Cancelled | Interruption::Withdrawn)
@@ -58,7 +58,7 @@ impl Ending {
 impl WorkerProtocol {
     /// Records that an attempt finished with a verdict.
     #[cfg(any(test, feature = "server"))]
-    pub(crate) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+    pub(crate) fn on_finished(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
         self.finish_with_next_step(fence, verdict, NextStep::Usual, now);
     }
 
@@ -70,17 +70,18 @@ impl WorkerProtocol {
         next: NextStep,
         now: Moment,
     ) {
-        if self.profile.runs == Runs::Handlers && self.ending.contains_key(&fence) {
-            return self.stopped(fence);
+        if self.profile.runs == RunnerKind::Handlers && self.stopping.contains_key(&fence) {
+            return self.on_stopped(fence);
         }
         // A command may have completed just before it was abandoned. Report the result anyway. If
         // the fencing token is still current, the report saves the job from running again.
-        let is_void =
-            |it: &Ending| !verdict.completed || (it.is_withdrawn() && !self.supports_leases);
-        if self.ending.get(&fence).is_some_and(is_void) {
-            return self.finish_ending(fence, Some(verdict));
+        let is_void = |it: &StoppingAttempt| {
+            !verdict.completed || (it.is_withdrawn() && !self.supports_leases)
+        };
+        if self.stopping.get(&fence).is_some_and(is_void) {
+            return self.finish_stopping(fence, Some(verdict));
         }
-        if let Some(report) = self.notes.take_final_update(fence, now) {
+        if let Some(report) = self.progress.take_final_update(fence, now) {
             self.call_progress(report);
         }
         if let Some(attempt) = self.remove(fence) {
@@ -90,9 +91,14 @@ impl WorkerProtocol {
 
     /// Records that an attempt has stopped without a result. The job is requeued, and the attempt
     /// does not count as a failure. `why` applies unless the worker had abandoned the attempt.
-    pub(crate) fn interrupted(&mut self, fence: Fence, why: Interruption, output: Option<Verdict>) {
-        if self.ending.contains_key(&fence) {
-            return self.finish_ending(fence, output);
+    pub(crate) fn on_interrupted(
+        &mut self,
+        fence: Fence,
+        why: Interruption,
+        output: Option<Verdict>,
+    ) {
+        if self.stopping.contains_key(&fence) {
+            return self.finish_stopping(fence, output);
         }
         let Some(attempt) = self.remove(fence) else { return };
         self.abandoned += 1;
@@ -104,27 +110,29 @@ impl WorkerProtocol {
     }
 
     /// Records an abandoned handler's log, for the attempt's report.
-    pub(crate) fn logged(&mut self, fence: Fence, log: Verdict) {
-        if let Some(ending) = self.ending.get_mut(&fence) {
+    pub(crate) fn on_log(&mut self, fence: Fence, log: Verdict) {
+        if let Some(ending) = self.stopping.get_mut(&fence) {
             ending.log = Some(log);
         }
     }
 
     /// Records that an abandoned handler has stopped.
-    pub(crate) fn stopped(&mut self, fence: Fence) {
-        self.finish_ending(fence, None);
+    pub(crate) fn on_stopped(&mut self, fence: Fence) {
+        self.finish_stopping(fence, None);
     }
 
-    fn finish_ending(&mut self, fence: Fence, output: Option<Verdict>) {
-        self.report_ending(fence, output);
-        if self.ending.contains_key(&fence) {
+    fn finish_stopping(&mut self, fence: Fence, output: Option<Verdict>) {
+        self.report_stopped(fence, output);
+        if self.stopping.contains_key(&fence) {
             self.remove(fence);
         }
     }
 
     /// Tells the cluster that an abandoned attempt is over, unless the worker has already done so.
-    fn report_ending(&mut self, fence: Fence, output: Option<Verdict>) {
-        let Some(ending) = self.ending.get_mut(&fence).filter(|it| !it.is_reported) else { return };
+    fn report_stopped(&mut self, fence: Fence, output: Option<Verdict>) {
+        let Some(ending) = self.stopping.get_mut(&fence).filter(|it| !it.is_reported) else {
+            return;
+        };
         ending.is_reported = true;
         let (attempt, why, output) = (ending.attempt, ending.why, output.or(ending.log.take()));
         let needs_confirmation = ending.is_withdrawn() && ending.abandoned_by == self.incarnation;
@@ -165,15 +173,15 @@ impl WorkerProtocol {
         if self.supports_leases {
             report.usage = attempt.usage;
         }
-        let queue = if is_return(&report) { &mut self.returns } else { &mut self.outbox };
+        let queue = if is_requeue(&report) { &mut self.returns } else { &mut self.outbox };
         queue.push_back(report);
     }
 
     /// Forgets a running or ending attempt.
     pub(super) fn remove(&mut self, fence: Fence) -> Option<AttemptState> {
         let running = self.running.remove(&fence).map(|it| it.attempt);
-        let attempt = running.or_else(|| self.ending.remove(&fence).map(|it| it.attempt))?;
-        self.notes.forget(fence);
+        let attempt = running.or_else(|| self.stopping.remove(&fence).map(|it| it.attempt))?;
+        self.progress.remove(fence);
         self.jobs.remove(&attempt.job);
         self.grants.remove(&fence);
         Some(attempt)
@@ -198,13 +206,15 @@ impl WorkerProtocol {
     /// Abandons handlers that have exceeded their timeout. Reporting the timeout releases the job's
     /// queue slot, unique key and dependents. The report therefore waits until the handler stops or
     /// `kill_after` elapses.
-    pub(super) fn time_out(&mut self, now: Moment) {
-        let due = self.running.iter().filter_map(|(fence, Running { attempt, times_out, .. })| {
-            let (at, timeout) = times_out.filter(|(at, _)| *at <= now)?;
-            Some((*fence, timeout, at.after(attempt.kill_after())))
-        });
+    pub(super) fn abandon_timed_out(&mut self, now: Moment) {
+        let due = self.running.iter().filter_map(
+            |(fence, RunningAttempt { attempt, timeout: times_out, .. })| {
+                let (at, timeout) = times_out.filter(|(at, _)| *at <= now)?;
+                Some((*fence, timeout, at.after(attempt.kill_after())))
+            },
+        );
         for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
-            let progress = self.notes.take_final_update(fence, now);
+            let progress = self.progress.take_final_update(fence, now);
             self.abandon(fence, Interruption::TimedOut(timeout), Some(kill_at));
             progress.into_iter().for_each(|report| self.call_progress(report));
         }
@@ -212,11 +222,11 @@ impl WorkerProtocol {
 
     /// Reports the abandoned handlers that have not stopped in time.
     pub(super) fn report_overdue_handlers(&mut self, now: Moment) {
-        if self.profile.runs == Runs::Handlers {
+        if self.profile.runs == RunnerKind::Handlers {
             let due =
-                self.ending.iter().filter(|(_, it)| it.report_at().is_some_and(|at| at <= now));
+                self.stopping.iter().filter(|(_, it)| it.report_at().is_some_and(|at| at <= now));
             let due: Vec<Fence> = due.map(|(fence, _)| *fence).collect();
-            due.into_iter().for_each(|fence| self.report_ending(fence, None));
+            due.into_iter().for_each(|fence| self.report_stopped(fence, None));
         }
     }
 
@@ -226,14 +236,14 @@ impl WorkerProtocol {
         let is_spared =
             |it: &AttemptState| why == Interruption::LeaseExpired && it.overtime().is_some();
         let running = self.running.iter().map(|(fence, it)| (fence, &it.attempt));
-        let ending = self.ending.iter().filter(|(_, it)| !it.is_awaited && !it.is_reported);
+        let ending = self.stopping.iter().filter(|(_, it)| !it.is_awaited && !it.is_reported);
         let all = running.chain(ending.map(|(fence, it)| (fence, &it.attempt)));
         let fences: Vec<Fence> =
             all.filter(|(_, it)| !is_spared(it)).map(|(fence, _)| *fence).collect();
         for fence in fences {
             match self.profile.runs {
-                Runs::Commands => self.kill_command(fence, why, now),
-                Runs::Handlers => self.drop_handler(fence, why, now),
+                RunnerKind::Commands => self.kill_command(fence, why, now),
+                RunnerKind::Handlers => self.drop_handler(fence, why, now),
             }
         }
     }
@@ -242,38 +252,39 @@ impl WorkerProtocol {
     /// leader then assumes that even the cancelled commands have stopped.
     fn kill_command(&mut self, fence: Fence, why: Interruption, now: Moment) {
         self.abandon(fence, why, Some(now));
-        self.ending.entry(fence).and_modify(|ending| ending.is_awaited = true);
+        self.stopping.entry(fence).and_modify(|ending| ending.is_awaited = true);
         // Leased attempts need the next registration, which keeps the dying commands too.
         let is_urgent = why == Interruption::LeaseExpired && self.runs_leased_attempt();
-        self.reassign_not_before = Some(now.after(if is_urgent { STOP_TIME } else { ENDING_TIME }));
+        self.reassign_not_before =
+            Some(now.after(if is_urgent { STOP_MARGIN } else { EXIT_TIMEOUT }));
     }
 
     fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
         let running = self.running.get(&fence).map(|it| &it.attempt);
-        let attempt = running.or(self.ending.get(&fence).map(|it| &it.attempt));
+        let attempt = running.or(self.stopping.get(&fence).map(|it| &it.attempt));
         let stopped = attempt.filter(|_| why == Interruption::WorkerStopped);
         if stopped.and_then(|it| self.steps_deadline(it)).is_some_and(|end| now < end) {
             return;
         }
         if let Some(attempt) = stopped.filter(|it| it.steps != Steps::Unused) {
-            let kill_at = now.after(attempt.kill_after().max(STOP_TIME));
+            let kill_at = now.after(attempt.kill_after().max(STOP_MARGIN));
             return self.abandon(fence, why, Some(kill_at));
         }
-        match self.ending.get(&fence).map(|ending| ending.why) {
+        match self.stopping.get(&fence).map(|ending| ending.why) {
             // A timed-out attempt counts as a failure, so its job must not simply be requeued.
-            Some(Interruption::TimedOut(_)) => self.report_ending(fence, None),
-            Some(_) | None => self.abandon(fence, why, Some(now.after(STOP_TIME))),
+            Some(Interruption::TimedOut(_)) => self.report_stopped(fence, None),
+            Some(_) | None => self.abandon(fence, why, Some(now.after(STOP_MARGIN))),
         }
     }
 
     /// Tells the driver to stop an attempt. For an attempt that is already stopping, only an
     /// earlier `kill_at` has an effect.
     pub(super) fn abandon(&mut self, fence: Fence, why: Interruption, kill_at: Option<Moment>) {
-        if let Some(Running { attempt, .. }) = self.running.remove(&fence) {
+        if let Some(RunningAttempt { attempt, .. }) = self.running.remove(&fence) {
             self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
-            self.notes.forget(fence);
-            self.make_room_for_ending();
-            let ending = Ending {
+            self.progress.remove(fence);
+            self.make_room_for_stopping();
+            let ending = StoppingAttempt {
                 attempt,
                 why,
                 abandoned_by: self.incarnation,
@@ -282,25 +293,25 @@ impl WorkerProtocol {
                 is_reported: false,
                 is_awaited: false,
             };
-            self.ending.insert(fence, ending);
-            self.orders.push(Order::Abandon(fence, why.abandoned()));
-        } else if let Some((ending, kill_at)) = self.ending.get_mut(&fence).zip(kill_at)
+            self.stopping.insert(fence, ending);
+            self.actions.push(DriverAction::Abandon(fence, why.abandon_reason()));
+        } else if let Some((ending, kill_at)) = self.stopping.get_mut(&fence).zip(kill_at)
             && ending.kill_at.is_none_or(|before| kill_at < before)
         {
             ending.kill_at = Some(kill_at);
-            if self.profile.runs == Runs::Commands {
-                self.orders.push(Order::Abandon(fence, why.abandoned()));
+            if self.profile.runs == RunnerKind::Commands {
+                self.actions.push(DriverAction::Abandon(fence, why.abandon_reason()));
             }
         }
     }
 
-    fn make_room_for_ending(&mut self) {
-        if self.profile.runs == Runs::Handlers
-            && self.ending.len() >= ENDING_HANDLERS_MAX
-            && let Some(oldest) = self.ending.keys().next().copied()
+    fn make_room_for_stopping(&mut self) {
+        if self.profile.runs == RunnerKind::Handlers
+            && self.stopping.len() >= STOPPING_HANDLERS_MAX
+            && let Some(oldest) = self.stopping.keys().next().copied()
         {
-            if self.ending.get(&oldest).is_some_and(|it| !it.is_withdrawn()) {
-                self.report_ending(oldest, None);
+            if self.stopping.get(&oldest).is_some_and(|it| !it.is_withdrawn()) {
+                self.report_stopped(oldest, None);
             }
             self.remove(oldest);
         }
@@ -308,13 +319,13 @@ impl WorkerProtocol {
 
     /// Returns whether an abandoned attempt delays a shutdown. Once the shutdown `is_late`, only a
     /// handler that is about to be reported does.
-    pub(super) fn awaits_ending(&self, is_late: bool) -> bool {
-        self.ending.values().any(|ending| match self.profile.runs {
-            Runs::Commands => !is_late,
-            Runs::Handlers if ending.is_withdrawn() => {
+    pub(super) fn awaits_stopping_attempt(&self, is_late: bool) -> bool {
+        self.stopping.values().any(|ending| match self.profile.runs {
+            RunnerKind::Commands => !is_late,
+            RunnerKind::Handlers if ending.is_withdrawn() => {
                 !is_late && ending.abandoned_by == self.incarnation
             }
-            Runs::Handlers => {
+            RunnerKind::Handlers => {
                 let is_timeout = matches!(ending.why, Interruption::TimedOut(_));
                 !ending.is_reported && (self.supports_leases || is_timeout)
             }
@@ -323,6 +334,6 @@ impl WorkerProtocol {
 }
 
 /// Returns whether a report returns its job to the queue, instead of giving a result.
-pub(super) fn is_return(report: &AttemptReport) -> bool {
+pub(super) fn is_requeue(report: &AttemptReport) -> bool {
     matches!(report.next, NextStep::Interrupted | NextStep::Unstarted)
 }

@@ -6,8 +6,10 @@
 
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
-use crate::client::worker_protocol::attempt_ends::Ending;
-use crate::client::worker_protocol::{AttemptState, Interruption, Order, Overtime, WorkerProtocol};
+use crate::client::worker_protocol::attempt_ends::StoppingAttempt;
+use crate::client::worker_protocol::{
+    AttemptState, DriverAction, Interruption, Overtime, WorkerProtocol,
+};
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease};
 use crate::types::{Fence, JobId};
 use crate::wire::message::Withdrawn;
@@ -15,7 +17,7 @@ use crate::wire::message::Withdrawn;
 impl AttemptState {
     /// Returns `None` unless the attempt is leased.
     pub(super) fn overtime(&self) -> Option<Overtime> {
-        Overtime::of(self.lease_ms, self.kill_after_ms)
+        Overtime::new(self.lease_ms, self.kill_after_ms)
     }
 }
 
@@ -26,26 +28,26 @@ impl WorkerProtocol {
     }
 
     /// Applies a lease from a heartbeat's response. A lease never shrinks.
-    pub(super) fn prolong(&mut self, AttemptLease { fence, lease_ms }: AttemptLease) {
+    pub(super) fn extend_leases(&mut self, AttemptLease { fence, lease_ms }: AttemptLease) {
         if let Some(running) = self.running.get_mut(&fence)
             && running.attempt.lease_ms < Some(lease_ms)
         {
             running.attempt.lease_ms = Some(lease_ms);
-            self.orders.push(Order::Prolong(fence, lease_ms));
+            self.actions.push(DriverAction::ExtendLease(fence, lease_ms));
         }
     }
 
     /// Returns the leased attempts that their leases still have to stop, with their overtime.
-    fn leased(&self) -> impl Iterator<Item = (Fence, Overtime)> {
+    fn leased_attempts(&self) -> impl Iterator<Item = (Fence, Overtime)> {
         let running = self.running.iter().map(|(fence, it)| (*fence, &it.attempt));
-        let ending = self.ending.iter().filter(|(_, it)| it.kill_at.is_none());
+        let ending = self.stopping.iter().filter(|(_, it)| it.kill_at.is_none());
         let all = running.chain(ending.map(|(fence, it)| (*fence, &it.attempt)));
         all.filter_map(|(fence, attempt)| Some((fence, attempt.overtime()?)))
     }
 
     /// Returns when the next leased attempt must stop.
     pub(super) fn next_expiry(&self) -> Option<Moment> {
-        self.leased().map(|(_, overtime)| self.lease_end.after(overtime.stop)).min()
+        self.leased_attempts().map(|(_, overtime)| self.lease_end.after(overtime.stop)).min()
     }
 
     /// Stops the leased attempts whose time is up.
@@ -54,7 +56,8 @@ impl WorkerProtocol {
         if now < end {
             return;
         }
-        let due: Vec<_> = self.leased().filter(|(_, it)| end.after(it.stop) <= now).collect();
+        let due: Vec<_> =
+            self.leased_attempts().filter(|(_, it)| end.after(it.stop) <= now).collect();
         for (fence, overtime) in due {
             let worker = &self.profile.worker;
             log::warn!("worker {worker} is stopping the attempt with fence {fence}: lease expired");
@@ -65,44 +68,44 @@ impl WorkerProtocol {
     /// Returns whether a leased attempt is running, or still has time to stop.
     pub(super) fn runs_leased_attempt(&self) -> bool {
         let running = self.running.values().map(|it| &it.attempt);
-        let has_time = |it: &&Ending| it.kill_at.is_none_or(|at| self.stepped < at);
-        let ending = self.ending.values().filter(has_time).map(|it| &it.attempt);
+        let has_time = |it: &&StoppingAttempt| it.kill_at.is_none_or(|at| self.stepped_at < at);
+        let ending = self.stopping.values().filter(has_time).map(|it| &it.attempt);
         running.chain(ending).any(|attempt| attempt.overtime().is_some())
     }
 
     /// Returns whether the cluster may be waiting for a leased attempt or for its report.
     pub(super) fn has_leased_attempt(&self) -> bool {
-        let is_valid = |it: &Overtime| self.stepped < self.lease_end.after(it.kill);
+        let is_valid = |it: &Overtime| self.stepped_at < self.lease_end.after(it.kill);
         self.runs_leased_attempt() || self.leased_reports.values().any(is_valid)
     }
 
     /// Returns the attempts for the next registration to keep. If there are too many, only reports
     /// and abandoned handlers are left out.
-    pub(super) fn kept(&self) -> Vec<(JobId, Fence)> {
+    pub(super) fn attempts_to_keep(&self) -> Vec<(JobId, Fence)> {
         let running = self.running.iter().map(|(fence, it)| (it.attempt.job, *fence));
-        let ending = self.ending.iter().rev().filter(|(_, it)| !it.is_reported);
+        let ending = self.stopping.iter().rev().filter(|(_, it)| !it.is_reported);
         let ending = ending.map(|(fence, it)| (it.attempt.job, *fence));
         let reports = self.pending_reports().map(|it| (it.update.job, it.update.fence));
         running.chain(ending).chain(reports).take(ATTEMPTS_MAX).collect()
     }
 
     /// Stops all kept attempts, because the cluster does not support leases.
-    pub(super) fn adopt_nothing(&mut self, now: Moment) {
+    pub(super) fn stop_kept_attempts(&mut self, now: Moment) {
         self.supports_leases = false;
         self.returns.clear();
         self.leased_reports.clear();
-        let fences: Vec<Fence> = self.running.keys().chain(self.ending.keys()).copied().collect();
+        let fences: Vec<Fence> = self.running.keys().chain(self.stopping.keys()).copied().collect();
         fences.into_iter().for_each(|it| self.abandon(it, Interruption::Withdrawn, Some(now)));
     }
 
     /// Stops the kept attempts that a registration did not adopt. Call this before the registration
     /// renews the lease.
-    pub(super) fn adopt(&mut self, withdrawn: Vec<Withdrawn>, now: Moment) {
+    pub(super) fn stop_unadopted(&mut self, withdrawn: Vec<Withdrawn>, now: Moment) {
         self.supports_leases = true;
         for Withdrawn { fence, status } in withdrawn {
-            let why = Abandoned::by(status);
+            let why = Abandoned::from_status(status);
             let running = self.running.get(&fence).map(|it| &it.attempt);
-            let attempt = running.or(self.ending.get(&fence).map(|it| &it.attempt));
+            let attempt = running.or(self.stopping.get(&fence).map(|it| &it.attempt));
             match attempt.and_then(AttemptState::overtime).filter(|_| why == Abandoned::Cancelled) {
                 // The new lease may not cover this attempt, so the old one bounds its cleanup.
                 Some(overtime) => {

@@ -6,7 +6,8 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{
-    Ask, AttemptState, CALL_TIME, Order, Running, Runs, Source, Waiting, WorkerProtocol,
+    AttemptState, CALL_TIMEOUT, CallTag, DriverAction, JobSource, RunnerKind, RunningAttempt,
+    WaitingAttempt, WorkerProtocol,
 };
 use crate::jobs::job::Assignment;
 use crate::jobs::job::attempt::Attempt;
@@ -24,12 +25,12 @@ const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 
 impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
-    /// `Source::LongPoll`.
+    /// `JobSource::LongPoll`.
     pub(super) fn reserve(&mut self, now: Moment) {
         let has_room = self.session.waiting.len() < self.slots();
-        if self.profile.source != Source::LongPoll
+        if self.profile.source != JobSource::LongPoll
             || !has_room
-            || !self.session.reserving.begin(now)
+            || !self.session.reserve_backoff.try_begin(now)
         {
             return;
         }
@@ -40,16 +41,16 @@ impl WorkerProtocol {
             max: self.profile.slots.min(u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX)),
             wait_ms: RESERVE_MS,
         };
-        let timeout = Duration::from_millis(RESERVE_MS).saturating_add(CALL_TIME);
-        self.call(Ask::Reserve { incarnation: self.incarnation }, request, timeout);
+        let timeout = Duration::from_millis(RESERVE_MS).saturating_add(CALL_TIMEOUT);
+        self.call(CallTag::Reserve { incarnation: self.incarnation }, request, timeout);
     }
 
-    pub(super) fn reserved(&mut self, answer: Result<Reply, Error>, now: Moment) {
+    pub(super) fn on_reserve_response(&mut self, answer: Result<Reply, Error>, now: Moment) {
         let Ok(Reply::Reserved(assignments)) = answer else {
-            return self.session.reserving.failed(now, &mut self.rng);
+            return self.session.reserve_backoff.on_failure(now, &mut self.rng);
         };
         let pause = if assignments.is_empty() { RESERVE_PAUSE } else { Duration::ZERO };
-        self.session.reserving = Backoff::at(now.after(pause));
+        self.session.reserve_backoff = Backoff::due_at(now.after(pause));
         assignments.into_iter().for_each(|assignment| self.receive(assignment));
         // Waiting jobs outnumber the free slots only if the leader has withdrawn a job. The
         // heartbeat response identifies the withdrawn job.
@@ -73,47 +74,47 @@ impl WorkerProtocol {
             self.schedule_heartbeat_by(Moment(0));
         }
         // A long poll returns no more jobs than requested, but the replica has no such limit.
-        if self.profile.source == Source::LongPoll || self.session.waiting.len() < self.slots() {
-            self.session.waiting.push_back(Waiting { assignment, returns_at: None });
+        if self.profile.source == JobSource::LongPoll || self.session.waiting.len() < self.slots() {
+            self.session.waiting.push_back(WaitingAttempt { assignment, returns_at: None });
         } else {
             self.return_waiting(&assignment, "its worker had no free slot");
         }
     }
 
     /// Returns whether the worker has stopped starting jobs, temporarily or permanently.
-    pub(super) fn refuses_jobs(&self) -> bool {
+    pub(super) fn rejects_jobs(&self) -> bool {
         self.stop.is_some() || self.is_paused || self.session.has_crashed
     }
 
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
-    pub(super) fn start(&mut self, now: Moment) {
-        if self.refuses_jobs() {
+    pub(super) fn start_waiting(&mut self, now: Moment) {
+        if self.rejects_jobs() {
             return self.return_all_waiting("its worker was not accepting jobs");
         }
-        if self.lease().is_none() {
+        if self.lease_deadline().is_none() {
             return;
         }
         let mut index = 0;
         while let Some(waiting) = self.session.waiting.get(index) {
-            let obstacle = self.start_obstacle(&waiting.assignment);
+            let obstacle = self.start_blocker(&waiting.assignment);
             let is_due = match self.session.waiting.get_mut(index).filter(|_| obstacle.is_some()) {
                 Some(waiting) => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
                 None => self.free_slots() > 0,
             };
             match (is_due.then(|| self.session.waiting.remove(index)).flatten(), obstacle) {
-                (Some(Waiting { assignment, .. }), Some(why)) => {
-                    let attempt = AttemptState::of(&assignment, self.incarnation);
+                (Some(WaitingAttempt { assignment, .. }), Some(why)) => {
+                    let attempt = AttemptState::new(&assignment, self.incarnation);
                     log::warn!("returning job {}: {why}", assignment.id);
                     self.report_unstarted(assignment.fence, &attempt, why);
                 }
-                (Some(Waiting { assignment, .. }), None) => self.start_one(assignment, now),
+                (Some(WaitingAttempt { assignment, .. }), None) => self.start_one(assignment, now),
                 (None, _) => index += 1,
             }
         }
     }
 
     /// Says why a job must wait for an attempt that the cluster considers over.
-    fn start_obstacle(&self, assignment: &Attempt) -> Option<&'static str> {
+    fn start_blocker(&self, assignment: &Attempt) -> Option<&'static str> {
         if self.jobs.contains(&assignment.id) {
             return Some("an earlier attempt was still running on its worker");
         }
@@ -133,18 +134,18 @@ impl WorkerProtocol {
     }
 
     fn start_one(&mut self, assignment: Attempt, now: Moment) {
-        let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == Runs::Handlers);
+        let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == RunnerKind::Handlers);
         let timeout = timeout.map(Duration::from_millis);
-        let running = Running {
-            attempt: AttemptState::of(&assignment, self.incarnation),
-            times_out: timeout.map(|timeout| (now.after(timeout), timeout)),
+        let running = RunningAttempt {
+            attempt: AttemptState::new(&assignment, self.incarnation),
+            timeout: timeout.map(|timeout| (now.after(timeout), timeout)),
             extension: Duration::ZERO,
         };
         self.jobs.insert(assignment.id);
         let resources = Some(&assignment.details.resources).filter(|it| !it.is_empty());
         self.grants.extend(resources.map(|resources| (assignment.fence, resources.clone())));
         self.running.insert(assignment.fence, running);
-        self.orders.push(Order::Start(assignment));
+        self.actions.push(DriverAction::Start(assignment));
     }
 
     pub(super) fn return_all_waiting(&mut self, why: &str) {
@@ -158,7 +159,8 @@ impl WorkerProtocol {
     }
 
     fn free_slots(&self) -> usize {
-        let ending = if self.profile.runs == Runs::Commands { self.ending.len() } else { 0 };
+        let ending =
+            if self.profile.runs == RunnerKind::Commands { self.stopping.len() } else { 0 };
         self.slots().saturating_sub(self.running.len() + ending)
     }
 }

@@ -12,10 +12,10 @@ pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The pause grows by this much with each consecutive call that the worker's own node held back.
-const HELD_BACK_STEP: Duration = Duration::from_millis(5);
+const LOCAL_FAILURE_STEP: Duration = Duration::from_millis(5);
 
 /// Maximum pause after such a call.
-const HELD_BACK_PAUSE_MAX: Duration = Duration::from_millis(100);
+const LOCAL_FAILURE_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// When the next call is due. The default is immediately.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,22 +23,22 @@ pub(crate) struct Backoff {
     pub(crate) in_flight: bool,
     due: Moment,
     failures: u32,
-    held_back: u32,
+    local_failures: u32,
 }
 
 impl Backoff {
-    pub(crate) fn at(due: Moment) -> Self {
+    pub(crate) fn due_at(due: Moment) -> Self {
         Self { due, ..Self::default() }
     }
 
     /// If the call is due, marks the call as in flight and returns `true`.
-    pub(crate) fn begin(&mut self, now: Moment) -> bool {
+    pub(crate) fn try_begin(&mut self, now: Moment) -> bool {
         let ready = !self.in_flight && self.due <= now;
         self.in_flight |= ready;
         ready
     }
 
-    pub(crate) fn failed(&mut self, now: Moment, rng: &mut fastrand::Rng) {
+    pub(crate) fn on_failure(&mut self, now: Moment, rng: &mut fastrand::Rng) {
         self.in_flight = false;
         self.due = now.after(backoff(self.failures, PAUSE_MAX, rng));
         self.failures = self.failures.saturating_add(1);
@@ -46,11 +46,11 @@ impl Backoff {
 
     /// Schedules a call that failed before it used the network. Such a call costs the cluster
     /// nothing, so the pause is short and needs no jitter.
-    pub(crate) fn held_back(&mut self, now: Moment) {
+    pub(crate) fn on_local_failure(&mut self, now: Moment) {
         self.in_flight = false;
-        self.held_back = self.held_back.saturating_add(1);
-        let pause = HELD_BACK_STEP.saturating_mul(self.held_back);
-        self.due = now.after(pause.min(HELD_BACK_PAUSE_MAX));
+        self.local_failures = self.local_failures.saturating_add(1);
+        let pause = LOCAL_FAILURE_STEP.saturating_mul(self.local_failures);
+        self.due = now.after(pause.min(LOCAL_FAILURE_PAUSE_MAX));
     }
 
     pub(crate) fn wake_at(&self) -> Option<Moment> {
@@ -72,12 +72,12 @@ mod tests {
     #[test]
     fn call_is_made_one_at_a_time_and_later_after_each_failure() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut call = Backoff::at(Moment(100));
-        assert!(!call.begin(Moment(99)));
-        assert!(call.begin(Moment(100)));
-        assert!(!call.begin(Moment(500)), "one is in flight");
+        let mut call = Backoff::due_at(Moment(100));
+        assert!(!call.try_begin(Moment(99)));
+        assert!(call.try_begin(Moment(100)));
+        assert!(!call.try_begin(Moment(500)), "one is in flight");
         let pauses = [(); 12].map(|()| {
-            call.failed(Moment(0), &mut rng);
+            call.on_failure(Moment(0), &mut rng);
             call.wake_at().unwrap().0
         });
         assert!((25..=50).contains(&pauses[0]), "{pauses:?}");
@@ -88,7 +88,7 @@ mod tests {
     fn call_that_was_held_back_is_repeated_soon() {
         let mut call = Backoff::default();
         let pauses = [(); 30].map(|()| {
-            call.held_back(Moment(0));
+            call.on_local_failure(Moment(0));
             call.wake_at().unwrap().0
         });
         assert_eq!((pauses[0], pauses[1], pauses[29]), (5, 10, 100));

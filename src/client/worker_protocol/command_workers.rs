@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
-use crate::client::worker_protocol::{Stop, StopReason, WorkerProtocol};
+use crate::client::worker_protocol::{Shutdown, StopReason, WorkerProtocol};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::resources::{Resources, Usage};
@@ -26,7 +26,7 @@ impl WorkerProtocol {
 
     /// Returns when an abandoned command must be killed at the latest, if it has such a deadline.
     pub(crate) fn kill_at(&self, fence: Fence) -> Option<Moment> {
-        self.ending.get(&fence)?.kill_at
+        self.stopping.get(&fence)?.kill_at
     }
 
     /// Returns whether the cluster has accepted this worker's process, and so has long leases.
@@ -41,34 +41,34 @@ impl WorkerProtocol {
 
     /// Pauses or resumes job starts. A paused worker reports that it is draining, and releases any
     /// jobs that it receives.
-    pub(crate) fn pause(&mut self, is_paused: bool) {
+    pub(crate) fn set_paused(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
     }
 
     /// Like [`WorkerProtocol::stop`], but the driver must stop the commands itself before `cutoff`.
     pub(crate) fn stop_commands(&mut self, grace_end: Moment, cutoff: Moment) {
-        self.stop.get_or_insert(Stop { cutoff, ..Stop::new(StopReason::Asked, grace_end) });
+        self.stop.get_or_insert(Shutdown { cutoff, ..Shutdown::new(StopReason::Asked, grace_end) });
     }
 
     /// Contacts a new leader immediately. The new leader assigns no jobs to this worker before the
     /// first heartbeat. Also, the old leader may never respond to pending requests.
-    pub(crate) fn leader_changed(&mut self, now: Moment) {
+    pub(crate) fn on_leader_changed(&mut self, now: Moment) {
         self.session.heartbeats_in_flight = 0;
         self.schedule_heartbeat_by(now);
-        if !self.session.registering.in_flight {
-            self.session.registering = Backoff::default();
+        if !self.session.register_backoff.in_flight {
+            self.session.register_backoff = Backoff::default();
         }
     }
 
     /// Records that a command died when its guard crashed. The command may have caused the crash,
     /// so the attempt counts as a failure. This prevents a crash loop. The driver reports all other
     /// commands before the next step.
-    pub(crate) fn crashed(&mut self, fence: Fence) {
+    pub(crate) fn on_guard_crash(&mut self, fence: Fence) {
         if self.running.contains_key(&fence) {
             self.abandoned += 1;
             self.session.has_crashed = true;
             // A leased command can crash its guard between two incarnations.
-            self.gave_up = None;
+            self.abandoned_incarnation = None;
         }
         self.remove(fence);
     }
@@ -78,9 +78,9 @@ impl WorkerProtocol {
     }
 
     /// Records what an attempt has used, for its report.
-    pub(crate) fn measured(&mut self, fence: Fence, usage: Usage) {
+    pub(crate) fn record_usage(&mut self, fence: Fence, usage: Usage) {
         let running = self.running.get_mut(&fence).map(|it| &mut it.attempt);
-        if let Some(attempt) = running.or(self.ending.get_mut(&fence).map(|it| &mut it.attempt)) {
+        if let Some(attempt) = running.or(self.stopping.get_mut(&fence).map(|it| &mut it.attempt)) {
             attempt.usage = usage;
         }
     }
@@ -91,12 +91,12 @@ impl WorkerProtocol {
     }
 
     /// Returns the plain results that no leader has acknowledged.
-    pub(crate) fn unreported(&self) -> Vec<StatusUpdate> {
+    pub(crate) fn unreported_results(&self) -> Vec<StatusUpdate> {
         self.pending_reports().filter(|it| it.is_plain()).map(|it| it.update.clone()).collect()
     }
 
     /// Returns the other unacknowledged reports, which an earlier release would misread.
-    pub(crate) fn unreturned(&self) -> Vec<AttemptReport> {
+    pub(crate) fn unreported_returns(&self) -> Vec<AttemptReport> {
         self.pending_reports().filter(|report| !report.is_plain()).cloned().collect()
     }
 

@@ -27,7 +27,7 @@ pub(crate) enum Interruption {
 
 impl Interruption {
     /// Returns the reason that a handler sees.
-    pub(super) fn abandoned(self) -> Abandoned {
+    pub(super) fn abandon_reason(self) -> Abandoned {
         match self {
             Self::Cancelled => Abandoned::Cancelled,
             Self::TimedOut(_) => Abandoned::TimedOut,
@@ -45,7 +45,7 @@ impl Interruption {
             Self::Cancelled => "it was cancelled".into(),
             Self::Withdrawn => "the cluster took it from its worker".into(),
             Self::TimedOut(timeout) => {
-                format!("{TIMED_OUT}{}", format_ms(clock::whole_ms(timeout)))
+                format!("{TIMED_OUT}{}", format_ms(clock::ceil_ms(timeout)))
             }
             Self::LeaseExpired => format!(
                 "{}: no leader acknowledged a heartbeat",

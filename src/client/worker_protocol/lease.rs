@@ -9,7 +9,8 @@ use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::backoff::{Backoff, PAUSE_MAX, backoff};
 use crate::client::worker_protocol::{
-    Ask, CALL_TIME, Interruption, RegistrationState, Session, Source, StopReason, WorkerProtocol,
+    CALL_TIMEOUT, CallTag, Interruption, JobSource, RegistrationState, Session, StopReason,
+    WorkerProtocol,
 };
 use crate::jobs::command::Registration;
 use crate::jobs::intake::Intake;
@@ -27,7 +28,7 @@ const HEARTBEAT_RETRY: Duration = Duration::from_millis(150);
 /// How long a worker retries when its registration is denied. Only a worker that has registered
 /// before retries. After a token change, the old token still owns the worker's name. The name
 /// becomes free when the leader declares the old registration lost.
-const TAKEOVER_TIME: Duration = Duration::from_secs(15);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A worker without long leases repeats its registration after this many busy heartbeats, and then
 /// once in `DECLARE_EVERY`.
@@ -36,24 +37,29 @@ const DECLARE_EVERY: u32 = 10;
 
 impl WorkerProtocol {
     /// Returns when the lease expires, or `None` without a lease.
-    pub(crate) fn lease(&self) -> Option<Moment> {
-        self.session.acknowledged.map(|sent| sent.after(self.profile.timing.lease))
+    pub(crate) fn lease_deadline(&self) -> Option<Moment> {
+        self.session.acknowledged_at.map(|sent| sent.after(self.profile.timing.lease))
     }
 
     pub(super) fn is_registered(&self) -> bool {
-        self.session.standing == RegistrationState::Registered
+        self.session.registration == RegistrationState::Registered
     }
 
     /// Returns whether this incarnation has sent a registration whose outcome is unknown.
     pub(super) fn may_be_registered(&self) -> bool {
-        self.session.standing == RegistrationState::Uncertain || self.session.registering.in_flight
+        self.session.registration == RegistrationState::Uncertain
+            || self.session.register_backoff.in_flight
     }
 
     pub(super) fn check_lease(&mut self, now: Moment) {
         // After a guard crash, no job is running. Keep the incarnation, because it still has to
         // release its jobs.
-        if self.lease().is_some_and(|end| end <= now) && !self.session.has_crashed {
-            self.give_up("its lease expired: no leader acknowledged a heartbeat", None, now);
+        if self.lease_deadline().is_some_and(|end| end <= now) && !self.session.has_crashed {
+            self.abandon_incarnation(
+                "its lease expired: no leader acknowledged a heartbeat",
+                None,
+                now,
+            );
         }
     }
 
@@ -64,23 +70,24 @@ impl WorkerProtocol {
             return;
         }
         if let Some(leaver) = self.deregistering.last() {
-            return self.leave(*leaver, now);
+            return self.deregister(*leaver, now);
         }
-        if !self.session.registering.begin(now) {
+        if !self.session.register_backoff.try_begin(now) {
             return;
         }
-        let ask = Ask::Register { incarnation: self.incarnation, sent: now };
+        let tag = CallTag::Register { incarnation: self.incarnation, sent: now };
         let registration = self.registration();
         let request = match self.profile.process {
-            Some(secret) => {
-                Request::RegisterProcess(registration, self.process(secret, self.kept()))
-            }
+            Some(secret) => Request::RegisterProcess(
+                registration,
+                self.process_info(secret, self.attempts_to_keep()),
+            ),
             None => Request::RegisterWorker(registration),
         };
-        self.call(ask, request, CALL_TIME);
+        self.call(tag, request, CALL_TIMEOUT);
     }
 
-    fn process(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
+    fn process_info(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
         let (resources, selection) =
             (self.profile.resources.clone(), self.profile.selection.clone());
         Process { secret, kept, resources, selection }
@@ -93,7 +100,7 @@ impl WorkerProtocol {
             slots: self.profile.slots,
             serves: self.profile.serves.clone(),
             tags: self.profile.tags.clone(),
-            gave_up: self.gave_up,
+            gave_up: self.abandoned_incarnation,
         }
     }
 
@@ -102,82 +109,95 @@ impl WorkerProtocol {
     /// waiting for its resources.
     fn declare_process(&mut self) {
         let is_wanted = !self.running.is_empty() || !self.profile.resources.is_empty();
-        let is_busy = !self.supports_leases && is_wanted && !self.refuses_jobs();
+        let is_busy = !self.supports_leases && is_wanted && !self.rejects_jobs();
         let count = &mut self.session.busy_heartbeats;
         *count = if is_busy { count.wrapping_add(1) } else { 0 };
         if let Some(secret) =
             self.profile.process.filter(|_| *count % DECLARE_EVERY == DECLARE_AFTER)
         {
-            let request =
-                Request::RegisterProcess(self.registration(), self.process(secret, Vec::new()));
-            self.call(Ask::DeclareProcess { incarnation: self.incarnation }, request, CALL_TIME);
+            let request = Request::RegisterProcess(
+                self.registration(),
+                self.process_info(secret, Vec::new()),
+            );
+            self.call(
+                CallTag::DeclareProcess { incarnation: self.incarnation },
+                request,
+                CALL_TIMEOUT,
+            );
         }
     }
 
-    pub(super) fn registered(&mut self, sent: Moment, answer: Result<Reply, Error>, now: Moment) {
+    pub(super) fn on_register_response(
+        &mut self,
+        sent: Moment,
+        answer: Result<Reply, Error>,
+        now: Moment,
+    ) {
         match answer {
             Ok(reply) => {
                 log::info!("worker {} is registered as {}", self.profile.worker, self.incarnation);
                 self.expire_leases(now);
                 if let Reply::ProcessRegistered { withdrawn } = reply {
-                    self.adopt(withdrawn, now);
+                    self.stop_unadopted(withdrawn, now);
                 } else {
-                    self.adopt_nothing(now);
+                    self.stop_kept_attempts(now);
                 }
                 self.has_registered = true;
                 self.denied_at = None;
-                self.gave_up = None;
-                self.session.standing = RegistrationState::Registered;
-                self.session.registering = Backoff::default();
+                self.abandoned_incarnation = None;
+                self.session.registration = RegistrationState::Registered;
+                self.session.register_backoff = Backoff::default();
                 self.session.heartbeat_due = sent.after(self.profile.timing.heartbeat);
                 // A registration counts as a heartbeat, but only if the response arrives before the
                 // next heartbeat is due.
                 if now < self.session.heartbeat_due {
-                    self.renew(sent);
+                    self.renew_lease(sent);
                 }
             }
-            Err(error) if is_over(&error) => self.superseded(&error, now),
+            Err(error) if is_incarnation_ended(&error) => self.on_superseded(&error, now),
             Err(error)
-                if self.has_registered && is_denied(&error) && !self.is_takeover_over(now) =>
+                if self.has_registered
+                    && is_denied(&error)
+                    && !self.has_takeover_timed_out(now) =>
             {
                 self.denied_at.get_or_insert(now);
-                self.session.registering.failed(now, &mut self.rng);
+                self.session.register_backoff.on_failure(now, &mut self.rng);
             }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {} is stopping: {error}", self.profile.worker);
                 self.abandon_all(Interruption::WorkerStopped, now);
-                self.ends = Some(StopReason::Refused(error));
+                self.exit_reason = Some(StopReason::Refused(error));
             }
             // A node holds back its worker's registration until the node is ready.
             Err(Error::NoLeader(story)) if story.attempts == 0 => {
                 self.denied_at = None;
-                self.session.registering.held_back(now);
+                self.session.register_backoff.on_local_failure(now);
             }
             Err(error) => {
                 // A new leader restarts its timeout for the old registration.
                 self.denied_at = None;
                 if !error.is_definite() {
-                    self.session.standing = RegistrationState::Uncertain;
+                    self.session.registration = RegistrationState::Uncertain;
                 }
-                self.session.registering.failed(now, &mut self.rng);
+                self.session.register_backoff.on_failure(now, &mut self.rng);
             }
         }
     }
 
     /// Starts a lease at the send time of an acknowledged heartbeat or registration.
-    fn renew(&mut self, sent: Moment) {
-        self.session.acknowledged = Some(sent);
+    fn renew_lease(&mut self, sent: Moment) {
+        self.session.acknowledged_at = Some(sent);
         self.lease_end = self.lease_end.max(sent.after(self.profile.timing.lease));
     }
 
-    fn is_takeover_over(&self, now: Moment) -> bool {
-        self.denied_at.is_some_and(|at| now.since(at) >= TAKEOVER_TIME)
+    fn has_takeover_timed_out(&self, now: Moment) -> bool {
+        self.denied_at.is_some_and(|at| now.since(at) >= TAKEOVER_TIMEOUT)
     }
 
     /// Sends a heartbeat when it is due or the draining state changes. The leader keeps assigning
     /// jobs until it learns that the worker is draining.
-    pub(super) fn beat(&mut self, now: Moment) {
-        let draining = self.refuses_jobs() || self.session.is_drained;
+    pub(super) fn send_heartbeat_if_due(&mut self, now: Moment) {
+        let draining = self.rejects_jobs() || self.session.is_drained;
         let is_due = self.session.heartbeat_due <= now || draining != self.session.sent_draining;
         if !is_due || !self.is_registered() || self.session.heartbeats_in_flight >= HEARTBEATS_MAX {
             return;
@@ -188,11 +208,11 @@ impl WorkerProtocol {
         self.session.known_draining &= draining;
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
         // The replica announces withdrawals, but only a heartbeat lets leases grow.
-        let lists_jobs = self.profile.source == Source::LongPoll || self.supports_leases;
-        let held = if lists_jobs { self.held() } else { Vec::new() };
+        let lists_jobs = self.profile.source == JobSource::LongPoll || self.supports_leases;
+        let held = if lists_jobs { self.next_heartbeat_jobs() } else { Vec::new() };
         let request = Request::Heartbeat { worker, incarnation, draining, held };
-        let ask = Ask::Heartbeat { incarnation, sent: now, draining };
-        self.call(ask, request, self.profile.timing.lease);
+        let tag = CallTag::Heartbeat { incarnation, sent: now, draining };
+        self.call(tag, request, self.profile.timing.lease);
         self.send_extensions();
     }
 
@@ -203,7 +223,7 @@ impl WorkerProtocol {
 
     /// Returns the jobs to list in the next heartbeat. If the jobs do not all fit, successive
     /// heartbeats list them in turn.
-    fn held(&mut self) -> Vec<(JobId, Fence)> {
+    fn next_heartbeat_jobs(&mut self) -> Vec<(JobId, Fence)> {
         let next =
             self.running.range((Bound::Excluded(self.session.last_listed_fence), Bound::Unbounded));
         let first = self.running.range(..=self.session.last_listed_fence);
@@ -215,7 +235,7 @@ impl WorkerProtocol {
         held
     }
 
-    pub(super) fn acknowledged(
+    pub(super) fn on_heartbeat_response(
         &mut self,
         sent: Moment,
         draining: bool,
@@ -228,27 +248,27 @@ impl WorkerProtocol {
             Ok(Reply::LeasesRenewed { intake, withdrawn, leases, .. }) => {
                 (intake, withdrawn, leases)
             }
-            Err(error) if is_over(&error) => return self.superseded(&error, now),
+            Err(error) if is_incarnation_ended(&error) => return self.on_superseded(&error, now),
             Ok(_) | Err(_) => return self.schedule_heartbeat_by(now.after(HEARTBEAT_RETRY)),
         };
         self.short_incarnations = 0;
         // A late response must not revive an attempt whose time was up.
         self.expire_leases(now);
-        if self.session.acknowledged <= Some(sent) {
-            self.renew(sent);
+        if self.session.acknowledged_at <= Some(sent) {
+            self.renew_lease(sent);
             self.session.known_draining = draining && self.session.sent_draining;
             self.apply_intake(intake);
         }
         for Withdrawn { fence, status } in withdrawn {
-            self.withdraw(fence, Abandoned::by(status), now);
+            self.withdraw(fence, Abandoned::from_status(status), now);
         }
-        leases.into_iter().for_each(|lease| self.prolong(lease));
+        leases.into_iter().for_each(|lease| self.extend_leases(lease));
         self.declare_process();
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.
     fn apply_intake(&mut self, intake: Intake) {
-        let is_drained = intake == Intake::Drain && self.profile.source == Source::LongPoll;
+        let is_drained = intake == Intake::Drain && self.profile.source == JobSource::LongPoll;
         if self.session.is_drained != is_drained {
             log::info!("worker {}: intake is now {}", self.profile.worker, intake.as_str());
             self.session.is_drained = is_drained;
@@ -257,10 +277,10 @@ impl WorkerProtocol {
 
     /// Handles the end of this incarnation. Either the worker was declared lost, or another process
     /// registered with the same name.
-    fn superseded(&mut self, error: &Error, now: Moment) {
+    fn on_superseded(&mut self, error: &Error, now: Moment) {
         let named = error.refusal().and_then(|refusal| refusal.incarnation);
         // A heartbeat reached the leader after the leave request.
-        if self.leaving.in_flight {
+        if self.deregister_backoff.in_flight {
             return self.next_incarnation(named);
         }
         // If two live workers share a name, the older worker sees a higher incarnation and must
@@ -273,18 +293,23 @@ impl WorkerProtocol {
         let cause =
             if has_rival { Interruption::WorkerReplaced } else { Interruption::LeaseExpired };
         self.end_incarnation(why, cause, named, now);
-        if has_rival && self.profile.source == Source::LongPoll {
-            self.ends = Some(StopReason::Superseded);
+        if has_rival && self.profile.source == JobSource::LongPoll {
+            self.exit_reason = Some(StopReason::Superseded);
             return;
         }
         // Back off, because each registration adds a log entry.
         let pause = backoff(self.short_incarnations, PAUSE_MAX, &mut self.rng);
         self.short_incarnations = self.short_incarnations.saturating_add(1);
-        self.session.registering = Backoff::at(now.after(pause));
+        self.session.register_backoff = Backoff::due_at(now.after(pause));
     }
 
     /// Abandons the attempts that are not leased, and chooses a new incarnation above `named`.
-    pub(crate) fn give_up(&mut self, why: &str, named: Option<Incarnation>, now: Moment) {
+    pub(crate) fn abandon_incarnation(
+        &mut self,
+        why: &str,
+        named: Option<Incarnation>,
+        now: Moment,
+    ) {
         self.end_incarnation(why, Interruption::LeaseExpired, named, now);
     }
 
@@ -307,7 +332,7 @@ impl WorkerProtocol {
         // Remember only a registered incarnation. An unregistered incarnation had no jobs, and the
         // earlier incarnations have already lost their jobs.
         let is_in_order = self.is_registered() && !self.session.has_crashed;
-        self.gave_up = is_in_order.then_some(self.incarnation);
+        self.abandoned_incarnation = is_in_order.then_some(self.incarnation);
         self.next_incarnation(named);
     }
 
@@ -315,12 +340,12 @@ impl WorkerProtocol {
     /// cause the crash, so that they do not lose an attempt.
     pub(super) fn finish_crash(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
-        if *has_crashed && *known_draining && released.is_empty() && !self.returns_wait() {
+        if *has_crashed && *known_draining && released.is_empty() && !self.has_pending_returns() {
             assert!(self.running.is_empty(), "jobs are running after their guard died");
             self.next_incarnation(None);
             // Only a registration ends leased attempts at once, so even a stopping worker sends it.
             if self.supports_leases && self.stop.is_some() {
-                self.session.standing = RegistrationState::Uncertain;
+                self.session.registration = RegistrationState::Uncertain;
             }
         }
     }
@@ -333,7 +358,7 @@ impl WorkerProtocol {
 }
 
 /// Returns whether the error means that the cluster has ended this incarnation.
-pub(super) fn is_over(error: &Error) -> bool {
+pub(super) fn is_incarnation_ended(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
 }
 

@@ -2,8 +2,8 @@
 //!
 //! The protocol covers registration, heartbeats, starting jobs, reports, lease expiry and shutdown.
 //! All workers use this module: the library worker, a node's built-in worker, `raftq worker --exec`
-//! and the simulator. These workers differ only in `Source` and `Runs`. A driver executes the
-//! orders from `WorkerProtocol::step` and reports the outcomes.
+//! and the simulator. These workers differ only in `JobSource` and `RunnerKind`. A driver executes
+//! the orders from `WorkerProtocol::step` and reports the outcomes.
 
 pub(crate) mod abandoned;
 mod attempt_ends;
@@ -30,7 +30,7 @@ use std::time::Duration;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
-use crate::client::worker_protocol::attempt_ends::Ending;
+use crate::client::worker_protocol::attempt_ends::StoppingAttempt;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
@@ -49,7 +49,7 @@ pub(crate) use overtime::Overtime;
 pub(crate) use steps::Steps;
 
 /// Timeout before a report or release is resent. A leader always responds sooner.
-const CALL_TIME: Duration = Duration::from_secs(6);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A worker's timing. The default matches the cluster's timing, and only tests change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Default for Timing {
 
 /// Where a worker's jobs come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum JobSource {
     /// The worker long-polls for jobs, and learns of withdrawals from heartbeat responses.
     LongPoll,
     /// The node's replica supplies assignments and withdrawals. Such a worker stops only when its
@@ -81,7 +81,7 @@ pub(crate) enum Source {
 
 /// What runs a worker's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Runs {
+pub(crate) enum RunnerKind {
     /// Handlers, which free their slots as soon as they are abandoned.
     Handlers,
     /// Commands, which keep their slots until they exit. Their guard enforces timeouts.
@@ -95,8 +95,8 @@ pub(crate) struct Profile {
     pub(crate) serves: Serves,
     pub(crate) tags: Tags,
     pub(crate) slots: u32,
-    pub(crate) source: Source,
-    pub(crate) runs: Runs,
+    pub(crate) source: JobSource,
+    pub(crate) runs: RunnerKind,
     pub(crate) timing: Timing,
     /// Without a secret, the worker gets no long leases.
     pub(crate) process: Option<ProcessSecret>,
@@ -108,29 +108,30 @@ pub(crate) struct Profile {
 
 /// Identifies a call, to match its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum CallTag {
     Register { incarnation: Incarnation, sent: Moment },
     DeclareProcess { incarnation: Incarnation },
     Heartbeat { incarnation: Incarnation, sent: Moment, draining: bool },
     Reserve { incarnation: Incarnation },
     Report,
-    GiveBack { incarnation: Incarnation, count: usize },
-    Leave { incarnation: Incarnation },
+    Release { incarnation: Incarnation, count: usize },
+    Deregister { incarnation: Incarnation },
     Progress { fence: Fence },
     Extend(Extension),
 }
 
 /// An instruction for the driver.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Order {
+pub(crate) enum DriverAction {
     /// Make this call, and pass the result to `WorkerProtocol::on_response`.
-    Call { ask: Ask, request: Request, timeout: Duration },
-    /// Run this job, then call `WorkerProtocol::ended` or `WorkerProtocol::interrupted`.
+    Call { tag: CallTag, request: Request, timeout: Duration },
+    /// Run this job, then call `WorkerProtocol::on_finished` or `WorkerProtocol::on_interrupted`.
     Start(Attempt),
     /// This attempt's lease has grown to so many milliseconds.
-    Prolong(Fence, u64),
-    /// Stop this attempt, because the worker no longer owns it. Call `WorkerProtocol::stopped` once
-    /// a handler has stopped. For a command, the order is repeated if its time becomes shorter.
+    ExtendLease(Fence, u64),
+    /// Stop this attempt, because the worker no longer owns it. Call `WorkerProtocol::on_stopped`
+    /// once a handler has stopped. For a command, the order is repeated if its time becomes
+    /// shorter.
     Abandon(Fence, Abandoned),
 }
 
@@ -178,7 +179,7 @@ struct AttemptState {
 }
 
 impl AttemptState {
-    fn of(assignment: &Attempt, received_by: Incarnation) -> Self {
+    fn new(assignment: &Attempt, received_by: Incarnation) -> Self {
         Self {
             job: assignment.id,
             received_by,
@@ -196,7 +197,7 @@ impl AttemptState {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct WaitingAttempt {
     assignment: Attempt,
     /// Set if an earlier attempt of the job, or one that has its device, is still running here. The
     /// worker returns the job unless that attempt stops by this time.
@@ -204,10 +205,10 @@ struct Waiting {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Running {
+struct RunningAttempt {
     attempt: AttemptState,
     /// The deadline, and the timeout's length.
-    times_out: Option<(Moment, Duration)>,
+    timeout: Option<(Moment, Duration)>,
     /// How much the handler has added to the timeout.
     extension: Duration,
 }
@@ -225,9 +226,9 @@ enum RegistrationState {
 /// State that is reset for each incarnation.
 #[derive(Debug, Default)]
 struct Session {
-    standing: RegistrationState,
+    registration: RegistrationState,
     /// Send time of the last acknowledged heartbeat or registration. The lease starts here.
-    acknowledged: Option<Moment>,
+    acknowledged_at: Option<Moment>,
     heartbeat_due: Moment,
     heartbeats_in_flight: u32,
     /// Counts the heartbeats in a row that were acknowledged while jobs ran without long leases.
@@ -246,17 +247,17 @@ struct Session {
     /// The last job listed in a heartbeat.
     last_listed_fence: Fence,
     /// Received jobs that are waiting for a slot. There are always fewer than `2 * slots`.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingAttempt>,
     /// Jobs to release. The list includes withdrawn attempts that have stopped. Each entry occupied
     /// a slot.
     released: Vec<(JobId, Fence)>,
-    registering: Backoff,
-    reserving: Backoff,
+    register_backoff: Backoff,
+    reserve_backoff: Backoff,
     release_backoff: Backoff,
 }
 
 #[derive(Debug)]
-struct Stop {
+struct Shutdown {
     reason: StopReason,
     grace_end: Moment,
     /// When running attempts are abandoned. For commands, this is after their cleanup.
@@ -279,10 +280,10 @@ pub(crate) struct WorkerProtocol {
     incarnation: Incarnation,
     session: Session,
     /// The previous incarnation, if it stopped its jobs cleanly.
-    gave_up: Option<Incarnation>,
+    abandoned_incarnation: Option<Incarnation>,
     /// Incarnations of the previous process that still have to deregister. There are at most two.
     deregistering: Vec<Incarnation>,
-    leaving: Backoff,
+    deregister_backoff: Backoff,
     /// Counts how many incarnations in a row have ended before any heartbeat was acknowledged.
     short_incarnations: u32,
     /// Whether this process has ever registered.
@@ -296,8 +297,8 @@ pub(crate) struct WorkerProtocol {
     supports_leases: bool,
     /// The end of the latest lease of any incarnation. A leased attempt's overtime starts here.
     lease_end: Moment,
-    running: BTreeMap<Fence, Running>,
-    ending: BTreeMap<Fence, Ending>,
+    running: BTreeMap<Fence, RunningAttempt>,
+    stopping: BTreeMap<Fence, StoppingAttempt>,
     /// The jobs of the attempts in `running` and `ending`.
     jobs: BTreeSet<JobId>,
     /// The resources of those attempts, if they have any.
@@ -315,18 +316,18 @@ pub(crate) struct WorkerProtocol {
     /// The leased attempts whose reports are unacknowledged.
     leased_reports: BTreeMap<Fence, Overtime>,
     /// The results that are currently being reported.
-    reported: Vec<AttemptReport>,
-    reporting: Backoff,
+    reports_in_flight: Vec<AttemptReport>,
+    report_backoff: Backoff,
     /// Counts how many reports in a row the leader has rejected temporarily.
     deferred_reports: u32,
-    notes: ProgressThrottle,
-    stop: Option<Stop>,
-    ends: Option<StopReason>,
+    progress: ProgressThrottle,
+    stop: Option<Shutdown>,
+    exit_reason: Option<StopReason>,
     finished: u64,
     abandoned: u64,
     /// The time of the last step.
-    stepped: Moment,
-    orders: Vec<Order>,
+    stepped_at: Moment,
+    actions: Vec<DriverAction>,
 }
 
 impl WorkerProtocol {
@@ -336,9 +337,9 @@ impl WorkerProtocol {
             rng: fastrand::Rng::with_seed(seed),
             incarnation: first,
             session: Session::default(),
-            gave_up: None,
+            abandoned_incarnation: None,
             deregistering: Vec::new(),
-            leaving: Backoff::default(),
+            deregister_backoff: Backoff::default(),
             short_incarnations: 0,
             has_registered: false,
             denied_at: None,
@@ -346,7 +347,7 @@ impl WorkerProtocol {
             supports_leases: false,
             lease_end: Moment(0),
             running: BTreeMap::new(),
-            ending: BTreeMap::new(),
+            stopping: BTreeMap::new(),
             jobs: BTreeSet::new(),
             grants: BTreeMap::new(),
             extensions: BTreeMap::new(),
@@ -354,37 +355,37 @@ impl WorkerProtocol {
             outbox: VecDeque::new(),
             returns: VecDeque::new(),
             leased_reports: BTreeMap::new(),
-            reported: Vec::new(),
-            reporting: Backoff::default(),
+            reports_in_flight: Vec::new(),
+            report_backoff: Backoff::default(),
             deferred_reports: 0,
-            notes: ProgressThrottle::default(),
+            progress: ProgressThrottle::default(),
             stop: None,
-            ends: None,
+            exit_reason: None,
             finished: 0,
             abandoned: 0,
-            stepped: Moment(0),
-            orders: Vec::new(),
+            stepped_at: Moment(0),
+            actions: Vec::new(),
         }
     }
 
     /// Returns the next orders. Call it at the start, after each input, and at
     /// [`WorkerProtocol::wake_at`].
-    pub(crate) fn step(&mut self, now: Moment) -> Vec<Order> {
-        self.stepped = now;
-        if self.ends.is_none() {
+    pub(crate) fn step(&mut self, now: Moment) -> Vec<DriverAction> {
+        self.stepped_at = now;
+        if self.exit_reason.is_none() {
             // Check the lease first: a worker that was frozen must not start any job.
             self.check_lease(now);
             self.expire_leases(now);
-            let is_awaited = || self.ending.values().any(|ending| ending.is_awaited);
+            let is_awaited = || self.stopping.values().any(|ending| ending.is_awaited);
             self.reassign_not_before =
                 self.reassign_not_before.filter(|end| now < *end && is_awaited());
-            self.time_out(now);
+            self.abandon_timed_out(now);
             self.report_overdue_handlers(now);
-            self.start(now);
+            self.start_waiting(now);
             self.finish_crash();
             self.send_progress(now);
             self.forward_returns(now);
-            self.report(now);
+            self.send_reports(now);
             self.stop_if_drained(now);
             match self.stop {
                 Some(_) => self.advance_shutdown(now),
@@ -392,57 +393,68 @@ impl WorkerProtocol {
                 None => self.register(now),
             }
             self.release_unreported(now);
-            self.beat(now);
+            self.send_heartbeat_if_due(now);
         }
-        std::mem::take(&mut self.orders)
+        std::mem::take(&mut self.actions)
     }
 
     /// Returns the time of the next step, assuming that no input arrives. Ignores deadlines that
     /// passed before the last step, because the overdue work is waiting for an input.
     pub(crate) fn wake_at(&self) -> Moment {
-        let Session { registering, reserving, release_backoff, heartbeat_due, .. } = &self.session;
-        let calls = [registering, reserving, release_backoff, &self.reporting, &self.leaving];
-        let timeouts = self.running.values().map(|it| it.times_out.map(|(at, _)| at));
+        let Session { register_backoff, reserve_backoff, release_backoff, heartbeat_due, .. } =
+            &self.session;
+        let calls = [
+            register_backoff,
+            reserve_backoff,
+            release_backoff,
+            &self.report_backoff,
+            &self.deregister_backoff,
+        ];
+        let timeouts = self.running.values().map(|it| it.timeout.map(|(at, _)| at));
         let steps = self.running.values().map(|it| self.steps_deadline(&it.attempt));
-        let overdue = self.ending.values().map(Ending::report_at);
+        let overdue = self.stopping.values().map(StoppingAttempt::report_at);
         let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
-        let leases = [self.lease(), self.next_expiry()];
-        let others = [Some(*heartbeat_due), self.reassign_not_before, self.notes.wake_at()];
-        let stop = self.stop.iter().flat_map(Stop::times);
+        let leases = [self.lease_deadline(), self.next_expiry()];
+        let others = [Some(*heartbeat_due), self.reassign_not_before, self.progress.wake_at()];
+        let stop = self.stop.iter().flat_map(Shutdown::deadlines);
         let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
         let all = all.chain(blocked).chain(leases).chain(others).chain(stop).chain(steps);
-        all.flatten().filter(|at| *at > self.stepped).min().unwrap_or(Moment::NEVER)
+        all.flatten().filter(|at| *at > self.stepped_at).min().unwrap_or(Moment::NEVER)
     }
 
     /// Returns the final report once the worker has stopped.
     pub(crate) fn stop_report(&self) -> Option<StopReport> {
-        let reason = self.ends.clone()?;
+        let reason = self.exit_reason.clone()?;
         Some(StopReport { reason, finished: self.finished, abandoned: self.abandoned })
     }
 
-    pub(crate) fn on_response(&mut self, ask: Ask, answer: Result<Reply, Error>, now: Moment) {
+    pub(crate) fn on_response(&mut self, tag: CallTag, answer: Result<Reply, Error>, now: Moment) {
         if let Err(error) = &answer {
             let level = if error.is_retryable() { log::Level::Debug } else { log::Level::Info };
             log::log!(level, "worker {}: {error}", self.profile.worker);
         }
-        match ask {
-            Ask::Register { incarnation, .. }
-            | Ask::Heartbeat { incarnation, .. }
-            | Ask::DeclareProcess { incarnation }
-            | Ask::Reserve { incarnation }
-            | Ask::GiveBack { incarnation, .. }
+        match tag {
+            CallTag::Register { incarnation, .. }
+            | CallTag::Heartbeat { incarnation, .. }
+            | CallTag::DeclareProcess { incarnation }
+            | CallTag::Reserve { incarnation }
+            | CallTag::Release { incarnation, .. }
                 if incarnation != self.incarnation => {}
-            Ask::Register { sent, .. } => self.registered(sent, answer, now),
-            Ask::Heartbeat { sent, draining, .. } => self.acknowledged(sent, draining, answer, now),
-            Ask::DeclareProcess { .. } => {
+            CallTag::Register { sent, .. } => self.on_register_response(sent, answer, now),
+            CallTag::Heartbeat { sent, draining, .. } => {
+                self.on_heartbeat_response(sent, draining, answer, now)
+            }
+            CallTag::DeclareProcess { .. } => {
                 self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
             }
-            Ask::Reserve { .. } => self.reserved(answer, now),
-            Ask::GiveBack { count, .. } => self.on_release_response(count, answer, now),
-            Ask::Report => self.updated(answer, now),
-            Ask::Progress { fence } => self.on_progress_response(fence, answer, now),
-            Ask::Extend(extension) => self.extended(extension, &answer),
-            Ask::Leave { incarnation } => self.left(incarnation, answer, now),
+            CallTag::Reserve { .. } => self.on_reserve_response(answer, now),
+            CallTag::Release { count, .. } => self.on_release_response(count, answer, now),
+            CallTag::Report => self.on_report_response(answer, now),
+            CallTag::Progress { fence } => self.on_progress_response(fence, answer, now),
+            CallTag::Extend(extension) => self.on_extend_response(extension, &answer),
+            CallTag::Deregister { incarnation } => {
+                self.on_deregister_response(incarnation, answer, now)
+            }
         }
     }
 
@@ -455,10 +467,10 @@ impl WorkerProtocol {
         let awaits_token = || {
             error.refusal().is_some_and(|it| is_about_token(it.code)) && self.has_leased_attempt()
         };
-        !error.is_retryable() && self.profile.source == Source::LongPoll && !awaits_token()
+        !error.is_retryable() && self.profile.source == JobSource::LongPoll && !awaits_token()
     }
 
-    fn call(&mut self, ask: Ask, request: Request, timeout: Duration) {
-        self.orders.push(Order::Call { ask, request, timeout });
+    fn call(&mut self, ask: CallTag, request: Request, timeout: Duration) {
+        self.actions.push(DriverAction::Call { tag: ask, request, timeout });
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct Overtime {
 
 impl Overtime {
     /// Returns `None` for an ordinary attempt.
-    pub(crate) fn of(lease_ms: Option<u64>, kill_after_ms: Option<u64>) -> Option<Self> {
+    pub(crate) fn new(lease_ms: Option<u64>, kill_after_ms: Option<u64>) -> Option<Self> {
         let lease_ms = lease_ms.filter(|ms| *ms > LEASE_MS_MIN)?;
         let (ordinary_ms, _) = stop_times(LEASE_MS_MIN, 0);
         let (stop_ms, kill_ms) =

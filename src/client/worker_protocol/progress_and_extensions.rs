@@ -5,20 +5,20 @@ use std::time::Duration;
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{Ask, CALL_TIME, WorkerProtocol};
+use crate::client::worker_protocol::{CALL_TIMEOUT, CallTag, WorkerProtocol};
 use crate::jobs::intake::{Extension, ProgressReport};
 use crate::types::Fence;
 use crate::wire::message::{Code, Reply, Request};
 
 impl WorkerProtocol {
-    pub(crate) fn extend(&mut self, fence: Fence, more: Duration) {
+    pub(crate) fn extend_timeout(&mut self, fence: Fence, more: Duration) {
         if let Some(running) = self.running.get_mut(&fence)
-            && let Some((at, timeout)) = &mut running.times_out
+            && let Some((at, timeout)) = &mut running.timeout
         {
             *at = at.after(more);
             *timeout = timeout.saturating_add(more);
             running.extension = running.extension.saturating_add(more);
-            let more_ms = clock::whole_ms(running.extension);
+            let more_ms = clock::ceil_ms(running.extension);
             self.extensions.insert(fence, Extension::new(running.attempt.job, fence, more_ms));
         }
     }
@@ -30,7 +30,7 @@ impl WorkerProtocol {
         let extensions: Vec<Extension> = self.extensions.values().copied().collect();
         for extension in extensions {
             self.call(
-                Ask::Extend(extension),
+                CallTag::Extend(extension),
                 Request::ExtendAttempt(extension),
                 self.profile.timing.lease,
             );
@@ -39,7 +39,11 @@ impl WorkerProtocol {
 
     /// Handles the response to an extension. A rejection is harmless: if the cluster rejects
     /// extensions, it does not enforce timeouts either.
-    pub(super) fn extended(&mut self, extension: Extension, answer: &Result<Reply, Error>) {
+    pub(super) fn on_extend_response(
+        &mut self,
+        extension: Extension,
+        answer: &Result<Reply, Error>,
+    ) {
         let is_settled = !answer.as_ref().is_err_and(Error::is_retryable);
         if is_settled && self.extensions.get(&extension.fence) == Some(&extension) {
             self.extensions.remove(&extension.fence);
@@ -49,19 +53,19 @@ impl WorkerProtocol {
     /// Queues a handler's progress report.
     pub(crate) fn queue_progress(&mut self, fence: Fence, progress: (u8, String), now: Moment) {
         if let Some(running) = self.running.get(&fence) {
-            self.notes.queue_progress(running.attempt.job, fence, progress, now);
+            self.progress.queue_progress(running.attempt.job, fence, progress, now);
         }
     }
 
     pub(super) fn send_progress(&mut self, now: Moment) {
-        for report in self.notes.due(now) {
+        for report in self.progress.take_due(now) {
             self.call_progress(report);
         }
     }
 
     pub(super) fn call_progress(&mut self, report: ProgressReport) {
-        let ask = Ask::Progress { fence: report.fence };
-        self.call(ask, Request::ReportProgress(report), CALL_TIME);
+        let ask = CallTag::Progress { fence: report.fence };
+        self.call(ask, Request::ReportProgress(report), CALL_TIMEOUT);
     }
 
     /// Handles the response to a progress report. If the job was withdrawn, sends a heartbeat
@@ -73,7 +77,7 @@ impl WorkerProtocol {
         now: Moment,
     ) {
         let again = answer.as_ref().is_err_and(Error::is_retryable);
-        self.notes.on_response(fence, again);
+        self.progress.on_response(fence, again);
         if let Err(error) = answer {
             let is_stale = |code| matches!(code, Code::StaleFence | Code::NotFound);
             if error.refusal().is_some_and(|refusal| is_stale(refusal.code)) {

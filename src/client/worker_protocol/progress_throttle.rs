@@ -8,13 +8,13 @@ use crate::jobs::intake::ProgressReport;
 use crate::types::{Fence, JobId};
 
 /// Minimum interval between reports for one job. Only the latest update is sent.
-pub(crate) const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of progress reports in flight per worker.
 const IN_FLIGHT_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
-struct Note {
+struct JobProgress {
     job: JobId,
     /// The update to send next.
     newest: Option<(u8, String)>,
@@ -26,7 +26,7 @@ struct Note {
 /// The progress of a worker's jobs, with at most one entry per running job.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProgressThrottle {
-    notes: BTreeMap<Fence, Note>,
+    jobs: BTreeMap<Fence, JobProgress>,
 }
 
 impl ProgressThrottle {
@@ -37,7 +37,7 @@ impl ProgressThrottle {
         progress: (u8, String),
         now: Moment,
     ) {
-        let note = self.notes.entry(fence).or_insert(Note {
+        let note = self.jobs.entry(fence).or_insert(JobProgress {
             job,
             newest: None,
             in_flight: None,
@@ -47,10 +47,10 @@ impl ProgressThrottle {
     }
 
     /// Returns the reports to send now, and marks them as in flight.
-    pub(crate) fn due(&mut self, now: Moment) -> Vec<ProgressReport> {
+    pub(crate) fn take_due(&mut self, now: Moment) -> Vec<ProgressReport> {
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight_count());
-        let due = self.notes.iter_mut().filter(|(_, note)| note.waits() && note.due <= now);
-        due.take(free).filter_map(|(fence, note)| note.begin(*fence, now)).collect()
+        let due = self.jobs.iter_mut().filter(|(_, note)| note.has_unsent() && note.due <= now);
+        due.take(free).filter_map(|(fence, note)| note.take_report(*fence, now)).collect()
     }
 
     /// Removes a finished job. Returns its unsent update, even if another one is in flight.
@@ -59,21 +59,21 @@ impl ProgressThrottle {
         fence: Fence,
         now: Moment,
     ) -> Option<ProgressReport> {
-        self.notes.remove(&fence)?.begin(fence, now)
+        self.jobs.remove(&fence)?.take_report(fence, now)
     }
 
     /// Handles a response. `again` requests a resend of the update, but a newer update takes
     /// precedence.
     pub(crate) fn on_response(&mut self, fence: Fence, again: bool) {
-        let Some(note) = self.notes.get_mut(&fence) else { return };
+        let Some(note) = self.jobs.get_mut(&fence) else { return };
         let in_flight = note.in_flight.take();
         if again && note.newest.is_none() {
             note.newest = in_flight;
         }
     }
 
-    pub(crate) fn forget(&mut self, fence: Fence) {
-        self.notes.remove(&fence);
+    pub(crate) fn remove(&mut self, fence: Fence) {
+        self.jobs.remove(&fence);
     }
 
     /// Returns when the next report is due.
@@ -81,23 +81,23 @@ impl ProgressThrottle {
         if self.in_flight_count() >= IN_FLIGHT_MAX {
             return None;
         }
-        self.notes.values().filter(|note| note.waits()).map(|note| note.due).min()
+        self.jobs.values().filter(|note| note.has_unsent()).map(|note| note.due).min()
     }
 
     fn in_flight_count(&self) -> usize {
-        self.notes.values().filter(|note| note.in_flight.is_some()).count()
+        self.jobs.values().filter(|note| note.in_flight.is_some()).count()
     }
 }
 
-impl Note {
-    fn waits(&self) -> bool {
+impl JobProgress {
+    fn has_unsent(&self) -> bool {
         self.newest.is_some() && self.in_flight.is_none()
     }
 
-    fn begin(&mut self, fence: Fence, now: Moment) -> Option<ProgressReport> {
+    fn take_report(&mut self, fence: Fence, now: Moment) -> Option<ProgressReport> {
         let (percent, note) = self.newest.take()?;
         self.in_flight = Some((percent, note.clone()));
-        self.due = now.after(PROGRESS_EVERY);
+        self.due = now.after(PROGRESS_INTERVAL);
         Some(ProgressReport { job: self.job, fence, percent, note })
     }
 }
@@ -123,7 +123,7 @@ mod tests {
                 (u8::try_from(now / 40).unwrap(), String::new()),
                 Moment(now),
             );
-            let due = notes.due(Moment(now));
+            let due = notes.take_due(Moment(now));
             if !due.is_empty() {
                 notes.on_response(Fence(1), false);
             }
@@ -139,13 +139,13 @@ mod tests {
             notes.queue_progress(JOB, Fence(1), (percent, String::new()), Moment(0));
         };
         queue_progress(&mut notes, 1);
-        assert_eq!(percents(&notes.due(Moment(0))), [1]);
+        assert_eq!(percents(&notes.take_due(Moment(0))), [1]);
         queue_progress(&mut notes, 2);
-        assert!(notes.due(Moment(9000)).is_empty() && notes.wake_at().is_none());
+        assert!(notes.take_due(Moment(9000)).is_empty() && notes.wake_at().is_none());
         notes.on_response(Fence(1), true);
-        assert_eq!(percents(&notes.due(Moment(9000))), [2], "the newer one");
+        assert_eq!(percents(&notes.take_due(Moment(9000))), [2], "the newer one");
         notes.on_response(Fence(1), true);
-        assert_eq!(percents(&notes.due(Moment(99_000))), [2], "once more");
+        assert_eq!(percents(&notes.take_due(Moment(99_000))), [2], "once more");
         queue_progress(&mut notes, 100);
         let last = notes.take_final_update(Fence(1), Moment(99_000));
         assert_eq!(last.map(|it| it.percent), Some(100), "the last one cannot wait");
@@ -156,10 +156,10 @@ mod tests {
     fn final_progress_precedes_the_report() {
         let mut notes = ProgressThrottle::default();
         notes.queue_progress(JOB, Fence(1), (40, String::new()), Moment(0));
-        assert_eq!(percents(&notes.due(Moment(0))), [40]);
+        assert_eq!(percents(&notes.take_due(Moment(0))), [40]);
         notes.on_response(Fence(1), false);
         notes.queue_progress(JOB, Fence(1), (100, "done".into()), Moment(5));
-        assert!(notes.due(Moment(5)).is_empty());
+        assert!(notes.take_due(Moment(5)).is_empty());
         assert_eq!(notes.take_final_update(Fence(1), Moment(6)).map(|it| it.percent), Some(100));
         assert_eq!(notes.take_final_update(Fence(1), Moment(6)), None);
     }
@@ -170,9 +170,9 @@ mod tests {
         for fence in 0..100 {
             notes.queue_progress(JOB, Fence(fence), (1, String::new()), Moment(0));
         }
-        assert_eq!(notes.due(Moment(0)).len(), IN_FLIGHT_MAX);
-        assert_eq!((notes.due(Moment(0)).len(), notes.wake_at()), (0, None));
+        assert_eq!(notes.take_due(Moment(0)).len(), IN_FLIGHT_MAX);
+        assert_eq!((notes.take_due(Moment(0)).len(), notes.wake_at()), (0, None));
         notes.on_response(Fence(0), false);
-        assert_eq!(notes.due(Moment(0)).len(), 1);
+        assert_eq!(notes.take_due(Moment(0)).len(), 1);
     }
 }

@@ -3,20 +3,20 @@
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
-use crate::client::worker_protocol::lease::is_over;
-use crate::client::worker_protocol::{Ask, AttemptState, CALL_TIME, WorkerProtocol};
+use crate::client::worker_protocol::lease::is_incarnation_ended;
+use crate::client::worker_protocol::{AttemptState, CALL_TIMEOUT, CallTag, WorkerProtocol};
 use crate::jobs::command::Release;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::{ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::types::Fence;
 use crate::wire::message::{Reply, Request};
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 use crate::wire::request::RELEASE_JOBS_MAX;
 
 impl WorkerProtocol {
     /// Records that an attempt never started. `why` completes "it was not started".
-    pub(crate) fn unstarted(&mut self, fence: Fence, why: &str) {
+    pub(crate) fn on_not_started(&mut self, fence: Fence, why: &str) {
         self.abandoned += u64::from(self.running.contains_key(&fence));
         if let Some(attempt) = self.remove(fence) {
             self.return_unstarted(fence, &attempt, why);
@@ -27,7 +27,7 @@ impl WorkerProtocol {
     pub(super) fn return_waiting(&mut self, assignment: &Attempt, why: &str) {
         self.return_unstarted(
             assignment.fence,
-            &AttemptState::of(assignment, self.incarnation),
+            &AttemptState::new(assignment, self.incarnation),
             why,
         );
     }
@@ -48,7 +48,7 @@ impl WorkerProtocol {
             return self.session.released.push((attempt.job, fence));
         }
         let error = format!("it was not started: {why}");
-        let verdict = Verdict::failed(cut(&error, ERROR_BYTES_MAX).into());
+        let verdict = Verdict::failed(truncate(&error, ERROR_BYTES_MAX).into());
         self.queue_report(fence, attempt, verdict, NextStep::Unstarted);
     }
 
@@ -56,7 +56,7 @@ impl WorkerProtocol {
     /// until the leader knows that. Otherwise the leader would keep reassigning the same jobs to
     /// this worker.
     fn may_return_jobs(&self) -> bool {
-        self.is_registered() && (self.session.known_draining || !self.refuses_jobs())
+        self.is_registered() && (self.session.known_draining || !self.rejects_jobs())
     }
 
     /// Moves the reports that return jobs to the outbox, as soon as they may be sent.
@@ -67,7 +67,7 @@ impl WorkerProtocol {
     pub(super) fn forward_returns(&mut self, now: Moment) {
         let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
             stop.is_deregistration_due(now)
-                || !(self.is_registered() || self.session.registering.in_flight)
+                || !(self.is_registered() || self.session.register_backoff.in_flight)
         });
         if self.may_return_jobs() || is_last_chance {
             self.outbox.append(&mut self.returns);
@@ -76,15 +76,15 @@ impl WorkerProtocol {
 
     /// Releases jobs that have no report.
     pub(super) fn release_unreported(&mut self, now: Moment) {
-        let is_needed = !self.session.released.is_empty() && !self.leaving.in_flight;
-        if !self.may_return_jobs() || !is_needed || !self.session.release_backoff.begin(now) {
+        let is_needed = !self.session.released.is_empty() && !self.deregister_backoff.in_flight;
+        if !self.may_return_jobs() || !is_needed || !self.session.release_backoff.try_begin(now) {
             return;
         }
         let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
-        let ask = Ask::GiveBack { incarnation, count: jobs.len() };
+        let ask = CallTag::Release { incarnation, count: jobs.len() };
         let release = Release { worker, incarnation, jobs, leaving: false };
-        self.call(ask, Request::ReleaseJobs(release), CALL_TIME);
+        self.call(ask, Request::ReleaseJobs(release), CALL_TIMEOUT);
     }
 
     /// Handles the response to a release of the first `count` jobs.
@@ -96,8 +96,8 @@ impl WorkerProtocol {
     ) {
         // After a permanent rejection, drop the jobs. The next heartbeat shows the leader that the
         // worker no longer has them.
-        if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
-            return self.session.release_backoff.failed(now, &mut self.rng);
+        if answer.is_err_and(|error| !is_incarnation_ended(&error) && !self.is_final(&error)) {
+            return self.session.release_backoff.on_failure(now, &mut self.rng);
         }
         self.session.released.drain(..count);
         self.session.release_backoff = Backoff::default();

@@ -3,13 +3,13 @@
 use crate::client::call::decisions::upload_time;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::attempt_ends::is_return;
+use crate::client::worker_protocol::attempt_ends::is_requeue;
 use crate::client::worker_protocol::backoff::Backoff;
-use crate::client::worker_protocol::{Ask, CALL_TIME, WorkerProtocol};
+use crate::client::worker_protocol::{CALL_TIMEOUT, CallTag, WorkerProtocol};
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::wire::message::{BATCH_UPDATES_MAX, Code, Refusal, Reply, Request};
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// A worker normally delivers its reports before it registers. It stops waiting after this many
@@ -19,16 +19,16 @@ const DEFERRALS_MAX: u32 = 16;
 impl WorkerProtocol {
     /// Returns the reports that no leader has acknowledged.
     pub(super) fn pending_reports(&self) -> impl Iterator<Item = &AttemptReport> {
-        self.reported.iter().chain(&self.outbox).chain(&self.returns)
+        self.reports_in_flight.iter().chain(&self.outbox).chain(&self.returns)
     }
 
-    pub(super) fn reports_wait(&self) -> bool {
+    pub(super) fn has_pending_reports(&self) -> bool {
         self.pending_reports().next().is_some()
     }
 
     /// Returns whether a report that returns a job is unacknowledged.
-    pub(super) fn returns_wait(&self) -> bool {
-        self.pending_reports().any(is_return)
+    pub(super) fn has_pending_returns(&self) -> bool {
+        self.pending_reports().any(is_requeue)
     }
 
     /// Returns whether a registration must wait for pending reports. Registering with an old
@@ -38,42 +38,45 @@ impl WorkerProtocol {
     /// A leased attempt cannot wait. Its cluster keeps the reports valid.
     pub(super) fn must_report_first(&self) -> bool {
         let is_due = !self.outbox.is_empty() && self.deferred_reports < DEFERRALS_MAX;
-        (self.reporting.in_flight || is_due) && !self.has_leased_attempt()
+        (self.report_backoff.in_flight || is_due) && !self.has_leased_attempt()
     }
 
     /// Sends as many pending results as fit into one request.
-    pub(super) fn report(&mut self, now: Moment) {
-        if self.outbox.is_empty() || !self.reporting.begin(now) {
+    pub(super) fn send_reports(&mut self, now: Moment) {
+        if self.outbox.is_empty() || !self.report_backoff.try_begin(now) {
             return;
         }
         let mut bytes = 0;
         while let Some(report) = self.outbox.front() {
             bytes += update_bytes_max(&report.update);
-            let is_full = self.reported.len() == BATCH_UPDATES_MAX || bytes > BATCH_BYTES_MAX / 2;
-            if is_full && !self.reported.is_empty() {
+            let is_full =
+                self.reports_in_flight.len() == BATCH_UPDATES_MAX || bytes > BATCH_BYTES_MAX / 2;
+            if is_full && !self.reports_in_flight.is_empty() {
                 break;
             }
-            self.reported.extend(self.outbox.pop_front());
+            self.reports_in_flight.extend(self.outbox.pop_front());
         }
-        let request = Request::reporting(self.reported.clone());
-        let timeout = CALL_TIME.saturating_add(upload_time(&request));
-        self.call(Ask::Report, request, timeout);
+        let request = Request::reporting(self.reports_in_flight.clone());
+        let timeout = CALL_TIMEOUT.saturating_add(upload_time(&request));
+        self.call(CallTag::Report, request, timeout);
     }
 
-    pub(super) fn updated(&mut self, answer: Result<Reply, Error>, now: Moment) {
-        let reported = std::mem::take(&mut self.reported);
+    pub(super) fn on_report_response(&mut self, answer: Result<Reply, Error>, now: Moment) {
+        let reported = std::mem::take(&mut self.reports_in_flight);
         let is_by_leader = !answer.as_ref().is_err_and(|error| error.refusal().is_none());
         let sent: Vec<_> = reported.iter().map(|report| report.update.fence).collect();
         let again: Vec<_> = match answer {
             Ok(Reply::Updated(results)) if results.len() == reported.len() => {
                 let answered = reported.into_iter().zip(results);
-                answered.filter_map(|(update, result)| self.settle(update, result)).collect()
+                answered
+                    .filter_map(|(update, result)| self.handle_report_result(update, result))
+                    .collect()
             }
             Err(error) if is_below_level(&error, &reported) => {
                 log::warn!("worker {}: {error}; reporting ordinary failures", self.profile.worker);
                 // An interruption must not become a failure. Its job is released instead.
                 let (returns, results): (Vec<_>, Vec<_>) =
-                    reported.into_iter().partition(is_return);
+                    reported.into_iter().partition(is_requeue);
                 let jobs = returns.iter().map(|it| (it.update.job, it.update.fence));
                 self.session.released.extend(jobs);
                 results.into_iter().map(without_next_step).collect()
@@ -88,26 +91,26 @@ impl WorkerProtocol {
             !sent.contains(fence) || again.iter().any(|report| report.update.fence == *fence)
         });
         if again.is_empty() {
-            (self.reporting, self.deferred_reports) = (Backoff::default(), 0);
+            (self.report_backoff, self.deferred_reports) = (Backoff::default(), 0);
             return;
         }
         again.into_iter().rev().for_each(|update| self.outbox.push_front(update));
-        self.reporting.failed(now, &mut self.rng);
+        self.report_backoff.on_failure(now, &mut self.rng);
         self.deferred_reports =
             if is_by_leader { self.deferred_reports.saturating_add(1) } else { 0 };
     }
 
     /// Handles the response for one result. Returns the update if it must be resent.
-    fn settle(
+    fn handle_report_result(
         &mut self,
         report: AttemptReport,
         result: Result<(), Refusal>,
     ) -> Option<AttemptReport> {
         match result {
-            Ok(()) => self.finished += u64::from(!is_return(&report)),
+            Ok(()) => self.finished += u64::from(!is_requeue(&report)),
             Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(report),
             // The cluster had already taken the job back, as the worker usually knows.
-            Err(_) if is_return(&report) => {}
+            Err(_) if is_requeue(&report) => {}
             // The job was reassigned or cancelled.
             Err(refusal) => {
                 let (worker, job) = (&self.profile.worker, report.update.job);
@@ -133,7 +136,7 @@ fn without_next_step(AttemptReport { mut update, next, .. }: AttemptReport) -> A
             "the cluster is below level 7, so the usual retry rules apply: {}",
             verdict.error.as_deref().unwrap_or_default()
         );
-        verdict.error = Some(cut(&error, ERROR_BYTES_MAX).to_owned());
+        verdict.error = Some(truncate(&error, ERROR_BYTES_MAX).to_owned());
         verdict.exit_code = next.retry_after_ms().map(|_| EXIT_TRY_LATER);
     }
     update.into()

@@ -25,14 +25,14 @@ impl WorkerProtocol {
     }
 
     /// Once the grace period is over, call this before each [`WorkerProtocol::step`].
-    pub(crate) fn note_steps(&mut self, fence: Fence, steps: Steps) {
+    pub(crate) fn record_steps(&mut self, fence: Fence, steps: Steps) {
         self.running.entry(fence).and_modify(|running| running.attempt.steps = steps);
     }
 
     /// Returns the handlers that the next step would abandon for a timeout or a shutdown.
     pub(crate) fn due_aborts(&self, now: Moment) -> Vec<Fence> {
         let due = self.running.iter().filter(|(_, it)| {
-            it.times_out.is_some_and(|(at, _)| at <= now)
+            it.timeout.is_some_and(|(at, _)| at <= now)
                 || self.is_grace_over(now)
                     && self.steps_deadline(&it.attempt).is_none_or(|at| at <= now)
         });

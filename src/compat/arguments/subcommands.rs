@@ -64,10 +64,10 @@ pub(crate) mod queues {
         /// Returns whether the subcommand is read-only.
         #[must_use]
         pub fn is_shown(&self) -> bool {
-            self.current().is_shown()
+            self.to_current().is_read_only()
         }
 
-        fn current(&self) -> QueueCommand {
+        fn to_current(&self) -> QueueCommand {
             match self.verb.clone() {
                 QueueVerb::List(args) => QueueCommand::List(args),
                 QueueVerb::Groups(args) => QueueCommand::Groups(args),
@@ -82,7 +82,7 @@ pub(crate) mod queues {
     }
 
     pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
-        execute(&args.current(), session, out)
+        execute(&args.to_current(), session, out)
     }
 }
 
@@ -145,10 +145,10 @@ pub(crate) mod cron {
         /// Returns whether the subcommand is read-only.
         #[must_use]
         pub fn is_shown(&self) -> bool {
-            self.current().is_shown()
+            self.to_current().is_read_only()
         }
 
-        fn current(&self) -> CronCommand {
+        fn to_current(&self) -> CronCommand {
             let import = |args| ImportOptions { args, added: Added::default() };
             match self.verb.clone() {
                 CronVerb::Add(args) => CronCommand::Add(args),
@@ -167,6 +167,6 @@ pub(crate) mod cron {
     }
 
     pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
-        execute(&args.current(), session, out)
+        execute(&args.to_current(), session, out)
     }
 }

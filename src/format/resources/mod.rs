@@ -39,7 +39,7 @@ impl FromStr for NeedList {
         };
         let needs = text.split(',').map(need).collect::<Result<Needs, String>>()?;
         let list = Self(needs);
-        Self::merge([&list].into_iter()).fault().map_or(Ok(list), Err)
+        Self::merge([&list].into_iter()).validation_error().map_or(Ok(list), Err)
     }
 }
 
@@ -63,23 +63,23 @@ impl fmt::Display for NeedList {
 }
 
 /// Parses the values of `--resource`.
-pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
+pub(crate) fn parse_declared(flags: &[String]) -> Result<Resources, String> {
     let mut resources = Resources::default();
     for flag in flags {
         let (name, value) = flag.split_once('=').ok_or_else(|| {
             format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
         })?;
         thousandths_warning(name, value).inspect(|warning| log::warn!("--resource {warning}"));
-        let value = if name.trim() == GPU { without_ranges(value) } else { value.to_owned() };
+        let value = if name.trim() == GPU { expand_ranges(value) } else { value.to_owned() };
         if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
             return Err(format!("{name} is declared twice: list all devices in one flag"));
         }
     }
-    resources.fault().map_or(Ok(resources), Err)
+    resources.validation_error().map_or(Ok(resources), Err)
 }
 
 /// Expands the ranges in a list of devices, such as `0-1,4-5`.
-fn without_ranges(list: &str) -> String {
+fn expand_ranges(list: &str) -> String {
     let expand = |entry: &str| {
         let (first, last) = entry.trim().split_once('-')?;
         let range = first.parse::<u32>().ok()?..=last.parse::<u32>().ok()?;
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn ranges_of_gpus_are_expanded() {
-        let gpus = |value: &str| declared(&[format!("gpu={value}")]).map(|it| it.to_string());
+        let gpus = |value: &str| parse_declared(&[format!("gpu={value}")]).map(|it| it.to_string());
         for (value, expected) in
             [("0-2", "0,1,2"), ("0-1, 4-5,7", "0,1,4,5,7"), ("3-3", "3"), ("GPU-1-2", "GPU-1-2")]
         {
@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn a_resource_is_declared_once() {
-        assert!(declared(&["gpu=0,".into(), "gpu=1,".into()]).unwrap_err().contains("twice"));
-        let resources = declared(&["mem=120GiB".into(), "gpu=0,1".into()]).unwrap();
+        assert!(parse_declared(&["gpu=0,".into(), "gpu=1,".into()]).unwrap_err().contains("twice"));
+        let resources = parse_declared(&["mem=120GiB".into(), "gpu=0,1".into()]).unwrap();
         assert_eq!(resources.to_string(), "gpu=0,1 mem=120GiB");
     }
 }

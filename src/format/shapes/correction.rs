@@ -50,7 +50,7 @@ impl CorrectionOptions {
             slots: self.slots,
             need: needs.map(|(name, amount)| (name.to_owned(), amount)).collect(),
         };
-        let fault = if correction.is_empty() { None } else { correction.fault() };
+        let fault = if correction.is_empty() { None } else { correction.validation_error() };
         fault.map_or(Ok(correction), Err)
     }
 

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::format::display::grouped;
+use crate::format::display::with_thousands_separators;
 use crate::format::number::Number;
 use crate::jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage};
 use crate::jobs::job::Status;
@@ -144,7 +144,7 @@ pub(crate) fn format_stale(jobs: &[JobId]) -> Option<String> {
     let named: Vec<_> = jobs.iter().take(NAMED_MAX).map(JobId::to_string).collect();
     let more = match jobs.len() - named.len() {
         0 => String::new(),
-        more => format!(" and {} more", grouped(more as u64)),
+        more => format!(" and {} more", with_thousands_separators(more as u64)),
     };
     match named.as_slice() {
         [] => None,
@@ -161,6 +161,8 @@ pub(crate) fn format_stale(jobs: &[JobId]) -> Option<String> {
 /// Formats counts as in `998 completed, 2 failed`.
 pub(crate) fn format_counts(counts: StatusCounts) -> String {
     let present = Status::ALL.into_iter().filter(|status| counts.of(*status) > 0);
-    let each = present.map(|status| format!("{} {}", grouped(counts.of(status)), status.as_str()));
+    let each = present.map(|status| {
+        format!("{} {}", with_thousands_separators(counts.of(status)), status.as_str())
+    });
     each.collect::<Vec<_>>().join(", ")
 }

@@ -12,7 +12,7 @@ pub(crate) const CHECKPOINTS_MAX: usize = 1000;
 #[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) fn name_fault(name: &str) -> Option<String> {
+pub(crate) fn name_error(name: &str) -> Option<String> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         let bytes = name.len();
         return Some(format!(
@@ -23,7 +23,7 @@ pub(crate) fn name_fault(name: &str) -> Option<String> {
     has_control.then(|| format!("invalid name {name:?}: remove its control characters"))
 }
 
-pub(crate) fn value_fault(kind: &str, name: &str, bytes: usize) -> Option<String> {
+pub(crate) fn value_error(kind: &str, name: &str, bytes: usize) -> Option<String> {
     (bytes > VALUE_BYTES_MAX).then(|| {
         format!(
             "{kind} {name:?} has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}: store \
@@ -34,7 +34,7 @@ pub(crate) fn value_fault(kind: &str, name: &str, bytes: usize) -> Option<String
 
 /// Returns an error message if a save would leave a job with this many checkpoints and bytes.
 #[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Option<String> {
+pub(crate) fn totals_error(name: &str, count: usize, value_bytes: usize) -> Option<String> {
     let (limit, advice) = if count > CHECKPOINTS_MAX {
         (format!("{CHECKPOINTS_MAX} steps and cursors"), "use one cursor for a loop")
     } else if value_bytes > JOB_BYTES_MAX {
@@ -47,7 +47,7 @@ pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Opti
 
 /// Returns the error for a name that one attempt uses twice.
 #[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn used_twice(name: &str) -> String {
+pub(crate) fn duplicate_name_error(name: &str) -> String {
     format!(
         "the name {name:?} is used twice in this attempt: give each step and cursor its own name, \
          for example with the loop's item in it"

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::checkpoints::limits::{name_fault, value_fault};
+use crate::jobs::checkpoints::limits::{name_error, value_error};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName};
 
@@ -113,9 +113,9 @@ impl CheckpointWrite {
     }
 
     /// Returns an error message if the write is invalid in any state.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         let (kind, name) = (self.operation.kind(), &self.name);
-        name_fault(name).or_else(|| value_fault(kind.as_str(), name, self.value.len())).or_else(
+        name_error(name).or_else(|| value_error(kind.as_str(), name, self.value.len())).or_else(
             || {
                 let has_version = (self.version > 0) == (kind == CheckpointKind::Cursor);
                 (!has_version)
@@ -127,7 +127,7 @@ impl CheckpointWrite {
 
 /// Returns the error for a name that was saved as the other kind.
 #[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn other_kind(saved: &Checkpoint) -> String {
+pub(crate) fn kind_mismatch_error(saved: &Checkpoint) -> String {
     format!(
         "{:?} was saved as a {}: use another name, or discard the job's checkpoints with `raftq \
          dead retry --restart`",

@@ -71,7 +71,7 @@ pub struct CronOutcome {
 
 impl CronOutcome {
     /// Describes the outcome, such as `failed with exit code 1 (3 in a row)`.
-    pub(crate) fn in_words(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut text = self.status.as_str().to_owned();
         if self.status == Status::Failed {
             text.extend(self.exit_code.map(|code| format!(" with exit code {code}")));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::jobs::cron::health::CronHealth;
 use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec};
 use crate::jobs::job::Body;
-use crate::jobs::options::{Options, known};
+use crate::jobs::options::{Options, deserialize_strict_options};
 use crate::jobs::status::Status;
 use crate::types::{CronName, JobId, Level, Millis, QueueName};
 
@@ -96,7 +96,11 @@ pub struct NewCron {
     pub queue: QueueName,
     pub body: Body,
     /// Must stay last, because `None` is not serialized.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "known")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "deserialize_strict_options"
+    )]
     pub options: Option<Arc<Options>>,
 }
 
@@ -142,7 +146,7 @@ impl NewCron {
         self.body
             .fault()
             .or_else(|| options.fault())
-            .or_else(|| options.origin_fault())
+            .or_else(|| options.origin_error())
             .or_else(|| self.body.misfit(options))
     }
 
@@ -312,9 +316,9 @@ impl CronView {
             (None, None) => Some("never fires again".into()),
             (None, Some(_)) => self.last_error.clone(),
         });
-        notes.extend(self.last_outcome().map(|it| format!("last job {}", it.in_words())));
+        notes.extend(self.last_outcome().map(|it| format!("last job {}", it.describe())));
         let command = self.lost.health.failed_command();
-        notes.extend(command.map(|it| format!("on-failure command {}", it.in_words())));
+        notes.extend(command.map(|it| format!("on-failure command {}", it.describe())));
         notes.extend(pending.map(|at| format!("on-failure command pending since {at}")));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }
     }

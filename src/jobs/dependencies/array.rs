@@ -27,7 +27,7 @@ impl Options {
     }
 
     /// Returns an error message if these options describe an invalid array.
-    pub(crate) fn array_fault(&self) -> Option<String> {
+    pub(crate) fn array_error(&self) -> Option<String> {
         let size = self.array_size()?;
         if !(1..=ELEMENTS_MAX).contains(&size) {
             return Some(format!("an array has 1 to {ELEMENTS_MAX} elements, not {size}"));

@@ -84,7 +84,7 @@ impl JobIds {
     /// Creates a set in ascending order, dropping duplicates.
     #[must_use]
     pub fn new(ids: impl IntoIterator<Item = JobId>) -> Self {
-        Self::of(sorted(ids.into_iter().collect()), Vec::new())
+        Self::from_parts(sorted(ids.into_iter().collect()), Vec::new())
     }
 
     /// Creates a set that remembers the order of `ids`. Of duplicates, the first is kept.
@@ -102,10 +102,10 @@ impl JobIds {
                 seen |= 1 << at;
             }
         }
-        Self::of(set, if order.is_sorted() { Vec::new() } else { order })
+        Self::from_parts(set, if order.is_sorted() { Vec::new() } else { order })
     }
 
-    fn of(sorted: Vec<JobId>, order: Vec<u8>) -> Self {
+    fn from_parts(sorted: Vec<JobId>, order: Vec<u8>) -> Self {
         let set = IdSet { sorted: sorted.into(), order: order.into() };
         Self((!set.sorted.is_empty()).then(|| Arc::new(set)))
     }

@@ -11,7 +11,7 @@ pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 
 /// Returns the error of `job`, whose `input` was purged.
 #[cfg(feature = "server")]
-pub(crate) fn purged_input(input: &str, job: JobId) -> String {
+pub(crate) fn purged_input_error(input: &str, job: JobId) -> String {
     let purged = crate::phrases::PURGED_INPUT;
     format!("{input} {purged}; to run this job anyway: raftq dead retry --ignore-after {job}")
 }
@@ -116,7 +116,7 @@ impl StatusCounts {
     /// Returns the number of jobs in a status.
     #[must_use]
     pub fn of(mut self, status: Status) -> u64 {
-        *self.of_mut(status)
+        *self.count_mut(status)
     }
 
     /// Returns the number of all jobs.
@@ -125,7 +125,7 @@ impl StatusCounts {
         Status::ALL.into_iter().fold(0, |sum, status| sum.saturating_add(self.of(status)))
     }
 
-    pub(crate) fn of_mut(&mut self, status: Status) -> &mut u64 {
+    pub(crate) fn count_mut(&mut self, status: Status) -> &mut u64 {
         match status {
             Status::Pending => &mut self.pending,
             Status::Running => &mut self.running,

@@ -139,7 +139,7 @@ impl JobDetails {
     }
 
     /// Returns the details that follow from a job's options. `attempts_used` includes this attempt.
-    pub(crate) fn of(options: &Options, attempts_used: u32) -> Self {
+    pub(crate) fn from_options(options: &Options, attempts_used: u32) -> Self {
         Self {
             group: options.group.clone(),
             retries: options.retries,

@@ -42,7 +42,7 @@ const RULES: [(phrases::Errors, Cause); 9] = [
 
 impl Cause {
     /// Classifies an attempt that did not complete.
-    pub(crate) fn of(error: &str, exit_code: Option<i32>) -> Self {
+    pub(crate) fn classify(error: &str, exit_code: Option<i32>) -> Self {
         // The reason for an interruption may have a cause of its own.
         let inner = phrases::interruption_reason(error);
         let text = inner.unwrap_or(error);
@@ -56,14 +56,14 @@ impl Cause {
 
     /// Returns why a job failed or was cancelled. While it is unfinished, returns why its last
     /// attempt failed.
-    pub(crate) fn of_job(job: &JobView) -> Option<Self> {
+    pub(crate) fn from_job(job: &JobView) -> Option<Self> {
         match job.status {
             Status::Completed => None,
             Status::Pending | Status::Running => {
-                job.past.last().map(|past| Self::of(&past.error, past.exit_code))
+                job.past.last().map(|past| Self::classify(&past.error, past.exit_code))
             }
             Status::Failed | Status::Cancelled => {
-                Some(Self::of(job.error.as_deref().unwrap_or_default(), job.exit_code))
+                Some(Self::classify(job.error.as_deref().unwrap_or_default(), job.exit_code))
             }
         }
     }
@@ -97,7 +97,7 @@ mod tests {
         for line in SAMPLES.lines().filter(|line| !line.starts_with('#')) {
             let (cause, rest) = line.split_once(' ').unwrap();
             let (code, error) = rest.split_once(' ').unwrap();
-            assert_eq!(Cause::of(error, code.parse().ok()).as_str(), cause, "{error}");
+            assert_eq!(Cause::classify(error, code.parse().ok()).as_str(), cause, "{error}");
         }
     }
 }

@@ -26,13 +26,13 @@ impl Correction {
     }
 
     /// Returns an error message if the correction is invalid for every job.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         if self.is_empty() {
             return Some(
                 "nothing to change: specify need, slots, job-timeout, priority or tag".into(),
             );
         }
-        let need = self.need.names_fault().map(|fault| format!("need: {fault}"));
+        let need = self.need.names_error().map(|fault| format!("need: {fault}"));
         need.or_else(|| self.applied_to(Options::NONE).fault())
     }
 

@@ -16,7 +16,7 @@ use crate::jobs::command_setup::SLOTS_MAX;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
-use crate::jobs::options::{Options, known};
+use crate::jobs::options::{Options, deserialize_strict_options};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_cut};
 use crate::msgpack::unpack::list;
@@ -133,7 +133,11 @@ pub struct NewJob {
     pub queue: QueueName,
     pub body: Body,
     /// `None` means the defaults.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "known")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "deserialize_strict_options"
+    )]
     pub options: Option<Arc<Options>>,
 }
 
@@ -166,7 +170,7 @@ impl NewJob {
                 let advice = "for a job, submit another job with `after` and `after_failed`";
                 return Some(format!("only a cron can have `on_failure`: {advice}"));
             }
-            let fault = options.fault().or_else(|| options.origin_fault());
+            let fault = options.fault().or_else(|| options.origin_error());
             fault.or_else(|| self.body.misfit(options)).or_else(|| {
                 let id = self.id;
                 let is_own = options.after.contains(id);
@@ -239,7 +243,7 @@ impl Verdict {
 
     /// Reduces the output to `limit` bytes. If anything must change, the streams are no longer
     /// interleaved.
-    pub(crate) fn fitted(self, limit: usize) -> Self {
+    pub(crate) fn truncated_to(self, limit: usize) -> Self {
         if self.fits(limit) {
             return self;
         }
@@ -432,7 +436,7 @@ mod tests {
     use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 
     /// Returns the lengths of the streams, and whether stdout is cut.
-    fn reduced(completed: bool, stdout: usize, stderr: usize) -> (usize, usize, bool) {
+    fn truncated_lengths(completed: bool, stdout: usize, stderr: usize) -> (usize, usize, bool) {
         let verdict = Verdict { completed, ..Verdict::failed(String::new()) };
         let Verdict { output, output_cut, layout, .. } =
             verdict.with_streams(&vec![1; stdout].into(), &vec![2; stderr].into(), 1024);
@@ -444,12 +448,12 @@ mod tests {
 
     #[test]
     fn a_result_has_priority_and_a_failure_keeps_its_stderr() {
-        assert_eq!(reduced(true, 1000, 24), (1000, 24, false));
-        assert_eq!(reduced(true, 1024, 500), (1024, 0, false));
-        assert_eq!(reduced(true, 1025, 500), (1024, 0, true));
-        assert_eq!(reduced(true, 1025, 0), (1024, 0, true));
-        assert_eq!(reduced(false, 1024, 900), (512, 512, true));
-        assert_eq!(reduced(false, 0, 2000), (0, 1024, false));
+        assert_eq!(truncated_lengths(true, 1000, 24), (1000, 24, false));
+        assert_eq!(truncated_lengths(true, 1024, 500), (1024, 0, false));
+        assert_eq!(truncated_lengths(true, 1025, 500), (1024, 0, true));
+        assert_eq!(truncated_lengths(true, 1025, 0), (1024, 0, true));
+        assert_eq!(truncated_lengths(false, 1024, 900), (512, 512, true));
+        assert_eq!(truncated_lengths(false, 0, 2000), (0, 1024, false));
     }
 
     #[test]
@@ -461,7 +465,7 @@ mod tests {
             layout: Layout::new(spans),
             ..Verdict::failed(String::new())
         };
-        let fitted = verdict.fitted(KEEP_OUTPUT_BYTES_MAX);
+        let fitted = verdict.truncated_to(KEEP_OUTPUT_BYTES_MAX);
         assert!(fitted.fits(KEEP_OUTPUT_BYTES_MAX) && !fitted.output_cut);
         assert_eq!(fitted.layout.only(Stream::Stdout, &fitted.output), b"o".repeat(50_000));
     }

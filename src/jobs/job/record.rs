@@ -28,7 +28,7 @@ pub struct JobRecord {
 #[cfg(feature = "server")]
 impl JobRecord {
     /// Creates a record that has only the job's view.
-    pub(crate) fn bare(job: JobView) -> Self {
+    pub(crate) fn from_view(job: JobView) -> Self {
         Self { job, lease: None, usage: None, checkpoints: Vec::new(), stale_inputs: false }
     }
 }
@@ -52,7 +52,7 @@ pub(crate) struct RunningLease {
 #[cfg(feature = "server")]
 impl RunningLease {
     /// Returns the lease that a running job's reasons describe. The shortest lease has no reason.
-    pub(crate) fn described_by(reasons: &[JobReason]) -> Self {
+    pub(crate) fn from_reasons(reasons: &[JobReason]) -> Self {
         let lease_ms = LEASE_MS_MIN;
         let plain = Self { lease_ms, worker_too_old: false, detached_ms: None, expires_ms: None };
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other reason is about the lease")]

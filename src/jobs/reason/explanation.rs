@@ -2,7 +2,7 @@
 
 use crate::jobs::duration::format_ms as span;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{Chosen, JobReason, ReasonKeys, count, roughly, worded_reason};
+use crate::jobs::reason::{Chosen, JobReason, ReasonKeys, format_count, roughly, worded_reason};
 use crate::phrases;
 use crate::types::{Index, JobId, Millis, QueueName, Tag, WorkerId};
 
@@ -62,7 +62,7 @@ impl DetailedExplanation {
                 format!("Attempt {before} has ended{ended}; attempt {attempt} {when}.")
             }
             JobReason::After { job, status, worker, more } => {
-                after(*job, *status, worker.as_ref(), *more)
+                describe_prerequisite(*job, *status, worker.as_ref(), *more)
             }
             JobReason::Batch { .. } if self.has_reason("array") => WAITS_FOR_ELEMENTS.into(),
             JobReason::Batch { open, submitted, is_closed } => batch(*open, *submitted, *is_closed),
@@ -80,7 +80,7 @@ impl DetailedExplanation {
                 format!("All {workers} eligible workers are quiet or draining.")
             }
             JobReason::NoWorkerWithTags { tags, missing, workers } => {
-                let serve = count(*workers, "live worker runs", "live workers run");
+                let serve = format_count(*workers, "live worker runs", "live workers run");
                 let names: Vec<&str> = tags.as_slice().iter().map(Tag::as_str).collect();
                 if missing.is_empty() {
                     let all = names.join(", ");
@@ -96,7 +96,7 @@ impl DetailedExplanation {
             }
             JobReason::Rate { until_ms, rate } => format!(
                 "Queue '{queue}' starts at most {} in {}; the next starts in {}.",
-                count(u64::from(rate.count), "job", "jobs"),
+                format_count(u64::from(rate.count), "job", "jobs"),
                 span(rate.per_ms),
                 left(until_ms)
             ),
@@ -108,14 +108,14 @@ impl DetailedExplanation {
                 format!("{all}: {running} of {slots} slots are taken.")
             }
             JobReason::Behind { priority, ahead, higher, is_more } => {
-                behind(*priority, *ahead, *higher, *is_more)
+                describe_jobs_ahead(*priority, *ahead, *higher, *is_more)
             }
             JobReason::Next => "Nothing blocks it: it is next to be assigned.".into(),
             JobReason::Expires { until_ms } => {
                 format!("It expires in {} unless it starts before that.", left(until_ms))
             }
             JobReason::Interrupted { times, lasted_ms, limit } => {
-                interrupted(*times, *lasted_ms, *limit)
+                describe_interruptions(*times, *lasted_ms, *limit)
             }
             JobReason::Running { worker, since_ms, fence, attempt, timeout_ms, chosen } => {
                 let limit = timeout_ms.map(|ms| format!(" of at most {}", span(ms)));
@@ -126,7 +126,7 @@ impl DetailedExplanation {
                      loaded of {} with a free slot.",
                     ago(since_ms),
                     limit.unwrap_or_default(),
-                    count(u64::from(*free_workers), "worker", "workers")
+                    format_count(u64::from(*free_workers), "worker", "workers")
                 )
             }
             JobReason::Ended { since_ms, attempt, worker, exit_code, error } => {
@@ -153,7 +153,7 @@ impl Status {
     }
 }
 
-fn interrupted(times: u32, lasted_ms: u64, limit: Option<u32>) -> String {
+fn describe_interruptions(times: u32, lasted_ms: u64, limit: Option<u32>) -> String {
     let after = roughly(lasted_ms);
     let often = match times {
         1 => format!("It was interrupted once, after {after}"),
@@ -170,7 +170,12 @@ fn interrupted(times: u32, lasted_ms: u64, limit: Option<u32>) -> String {
     }
 }
 
-fn after(job: JobId, status: Option<Status>, worker: Option<&WorkerId>, more: u64) -> String {
+fn describe_prerequisite(
+    job: JobId,
+    status: Option<Status>,
+    worker: Option<&WorkerId>,
+    more: u64,
+) -> String {
     let is = match (status, worker) {
         (Some(Status::Running), Some(worker)) => format!("running on {worker}"),
         (Some(status), _) => status.as_str().into(),
@@ -178,7 +183,7 @@ fn after(job: JobId, status: Option<Status>, worker: Option<&WorkerId>, more: u6
     };
     let more = match more {
         0 => String::new(),
-        more => format!(", and for {}", count(more, "other job", "other jobs")),
+        more => format!(", and for {}", format_count(more, "other job", "other jobs")),
     };
     let advice = match status {
         Some(Status::Failed | Status::Cancelled) => {
@@ -190,7 +195,7 @@ fn after(job: JobId, status: Option<Status>, worker: Option<&WorkerId>, more: u6
 }
 
 fn batch(open: u64, submitted: u64, is_closed: bool) -> String {
-    let of = count(submitted, "job", "jobs");
+    let of = format_count(submitted, "job", "jobs");
     match (open, is_closed) {
         (0, false) => "It is waiting for its batch to be closed (raftq batch close).".into(),
         (open, false) => format!(
@@ -201,7 +206,7 @@ fn batch(open: u64, submitted: u64, is_closed: bool) -> String {
     }
 }
 
-fn behind(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {
+fn describe_jobs_ahead(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {
     let more = if is_more { "more than " } else { "" };
     let of_higher = (higher > 0).then(|| {
         let priorities = if priority == 8 {
@@ -209,10 +214,10 @@ fn behind(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {
         } else {
             format!("priorities above {priority}")
         };
-        format!("{} at {priorities}", count(higher, "job", "jobs"))
+        format!("{} at {priorities}", format_count(higher, "job", "jobs"))
     });
-    let of_same =
-        (ahead > 0).then(|| format!("{} at priority {priority}", count(ahead, "job", "jobs")));
+    let of_same = (ahead > 0)
+        .then(|| format!("{} at priority {priority}", format_count(ahead, "job", "jobs")));
     let all: Vec<String> = of_higher.into_iter().chain(of_same).collect();
     format!("Ahead of it: {more}{}.", all.join(" and "))
 }

@@ -279,14 +279,14 @@ impl JobReason {
 mod tests {
     use super::*;
 
-    fn named(name: &str) -> ReasonKeys {
+    fn reason_keys(name: &str) -> ReasonKeys {
         ReasonKeys { reason: name.into(), text: "Later.".into(), ..ReasonKeys::default() }
     }
 
     #[test]
     fn unknown_or_incomplete_reason_keeps_its_keys() {
         for name in ["moon_phase", "delayed", "group_held"] {
-            let keys = ReasonKeys { workers: Some(3), ..named(name) };
+            let keys = ReasonKeys { workers: Some(3), ..reason_keys(name) };
             let reason = JobReason::from(keys.clone());
             assert_eq!(reason, JobReason::Unknown(Box::new(keys.clone())));
             assert_eq!((reason.name(), reason.holds()), (name, name == "group_held"));
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn optional_keys_may_be_missing() {
         let (job, text) = (JobId([7; 16]), "Later.".into());
-        let with_job = |name| JobReason::from(ReasonKeys { job: Some(job), ..named(name) });
+        let with_job = |name| JobReason::from(ReasonKeys { job: Some(job), ..reason_keys(name) });
         assert_eq!(with_job("slot_reserved"), JobReason::SlotReserved { text, group: None, job });
         assert_eq!(
             with_job("after"),

@@ -33,7 +33,7 @@ impl Chosen {
 }
 
 /// Formats a count: `1 job`, `2 jobs`.
-pub(crate) fn count(number: u64, one: &str, many: &str) -> String {
+pub(crate) fn format_count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 

@@ -78,7 +78,7 @@ impl Resource {
         }
     }
 
-    fn fault(&self, name: &str) -> Option<String> {
+    fn validation_error(&self, name: &str) -> Option<String> {
         let is_valid = |device: &&String| {
             (1..=DEVICE_BYTES_MAX).contains(&device.len())
                 && device.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-.:/".contains(&it))
@@ -87,7 +87,7 @@ impl Resource {
             Self::Amount(0) => Some(format!(
                 "{name}=0 offers nothing: for a single device named 0, write {name}=0, with a comma"
             )),
-            Self::Amount(amount) => amount_fault(name, *amount),
+            Self::Amount(amount) => amount_error(name, *amount),
             Self::Devices(_) if name == MEMORY => {
                 Some(format!("{MEMORY} is a quantity: write for example {MEMORY}=64GiB"))
             }
@@ -199,13 +199,14 @@ impl Resources {
     }
 
     /// Returns an error message if a worker cannot declare these resources.
-    pub(crate) fn fault(&self) -> Option<String> {
-        let fault = |(name, it): (&str, &Resource)| name_fault(name).or_else(|| it.fault(name));
-        count_fault(self.0.len()).or_else(|| self.iter().find_map(fault))
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let fault =
+            |(name, it): (&str, &Resource)| name_error(name).or_else(|| it.validation_error(name));
+        count_error(self.0.len()).or_else(|| self.iter().find_map(fault))
     }
 
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let devices = self.0.values().flat_map(Resource::devices);
         self.0.len() * RESOURCE_BYTES + devices.map(|device| device.len() + 24).sum::<usize>()
     }
@@ -256,12 +257,12 @@ fn quoted(text: &str) -> String {
     text.chars().take(DEVICE_BYTES_MAX).collect()
 }
 
-fn count_fault(count: usize) -> Option<String> {
+fn count_error(count: usize) -> Option<String> {
     (count > NAMES_MAX).then(|| format!("{count} resources; at most {NAMES_MAX} are allowed"))
 }
 
 /// A name is part of an environment variable, so two names must not differ only in case.
-fn name_fault(name: &str) -> Option<String> {
+fn name_error(name: &str) -> Option<String> {
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'_');
@@ -277,7 +278,7 @@ fn name_fault(name: &str) -> Option<String> {
     })
 }
 
-fn amount_fault(name: &str, amount: u64) -> Option<String> {
+fn amount_error(name: &str, amount: u64) -> Option<String> {
     if name == MEMORY && amount < MEMORY_BYTES_MIN {
         return Some(format!("{MEMORY} is {amount} bytes: add a unit, as in {MEMORY}=4GiB"));
     }
@@ -328,8 +329,9 @@ pub(crate) fn format_bytes(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    fn fault(name: &str, text: &str) -> String {
-        let resource = text.parse().map(|it| Resources::from_iter([(name.to_owned(), it)]).fault());
+    fn validation_error(name: &str, text: &str) -> String {
+        let resource =
+            text.parse().map(|it| Resources::from_iter([(name.to_owned(), it)]).validation_error());
         resource.unwrap_or_else(Some).unwrap_or_default()
     }
 
@@ -354,8 +356,8 @@ mod tests {
 
     #[test]
     fn declarations_are_limited() {
-        assert_eq!(fault("gpu", &"0,".repeat(DEVICES_MAX)), "");
-        assert_eq!(fault("mem", "1MiB"), "");
+        assert_eq!(validation_error("gpu", &"0,".repeat(DEVICES_MAX)), "");
+        assert_eq!(validation_error("mem", "1MiB"), "");
         for (name, text, expected) in [
             ("gpu", "0,".repeat(DEVICES_MAX + 1).as_str(), "too many devices: expected 1 to 64"),
             ("gpu", "0", "with a comma"),
@@ -366,7 +368,11 @@ mod tests {
             ("mem", "a,b", "is a quantity"),
             ("slots", "2", "not a resource"),
         ] {
-            assert!(fault(name, text).contains(expected), "{name}={text}: {}", fault(name, text));
+            assert!(
+                validation_error(name, text).contains(expected),
+                "{name}={text}: {}",
+                validation_error(name, text)
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::collections::CollectExt;
 use crate::jobs::resources::{
-    RESOURCE_BYTES, Resource, amount_fault, count_fault, format_amount, name_fault, parse_amount,
+    RESOURCE_BYTES, Resource, amount_error, count_error, format_amount, name_error, parse_amount,
 };
 
 /// The amounts of resources that a job needs, by name.
@@ -78,18 +78,18 @@ impl Needs {
         all.map(|(name, it)| (name.to_owned(), it)).collect()
     }
 
-    pub(crate) fn fault(&self) -> Option<String> {
-        let fault = |(name, amount)| name_fault(name).or_else(|| amount_fault(name, amount));
-        count_fault(self.iter().count()).or_else(|| self.iter().find_map(fault))
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let fault = |(name, amount)| name_error(name).or_else(|| amount_error(name, amount));
+        count_error(self.iter().count()).or_else(|| self.iter().find_map(fault))
     }
 
     /// Checks only the names and their number.
-    pub(crate) fn names_fault(&self) -> Option<String> {
-        count_fault(self.iter().count()).or_else(|| self.iter().find_map(|(it, _)| name_fault(it)))
+    pub(crate) fn names_error(&self) -> Option<String> {
+        count_error(self.iter().count()).or_else(|| self.iter().find_map(|(it, _)| name_error(it)))
     }
 
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.iter().count() * 2 * RESOURCE_BYTES
     }
 }

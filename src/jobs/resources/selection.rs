@@ -30,7 +30,7 @@ impl Selection {
     }
 
     /// Returns an error message if a worker cannot register with this selection.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         let count = self.queues.len();
         if count > WORKER_QUEUES_MAX {
             return Some(format!(
@@ -42,7 +42,7 @@ impl Selection {
     }
 
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.queues.iter().map(|queue| QUEUE_BYTES + queue.as_str().len()).sum()
     }
 }

@@ -53,8 +53,9 @@ impl Caller {
         // Container port forwarders connect from the node's own address, so the socket's owner is
         // trusted only on loopback.
         let is_loopback = ip.is_loopback() && own.ip().to_canonical().is_loopback();
-        let owner = || (trusts_socket_owner && is_loopback).then(|| peer_user::user_of(other, own));
-        let user = owner().flatten().or_else(|| local_auth::prover(other, own));
+        let owner =
+            || (trusts_socket_owner && is_loopback).then(|| peer_user::socket_uid(other, own));
+        let user = owner().flatten().or_else(|| local_auth::proven_uid(other, own));
         match user.filter(|user| !peer_user::is_overflow_uid(*user)) {
             Some(user) => Self::User(user),
             None if is_loopback => Self::Somebody,
@@ -68,7 +69,7 @@ impl Caller {
         let (other, own) = (stream.socket().peer_addr().ok()?, stream.socket().local_addr().ok()?);
         let ip = other.ip().to_canonical();
         let is_here = ip.is_loopback() || ip == own.ip().to_canonical();
-        is_here.then(|| peer_user::user_of(other, own).map_or(Self::Somebody, Self::User))
+        is_here.then(|| peer_user::socket_uid(other, own).map_or(Self::Somebody, Self::User))
     }
 
     /// Discards the uid of a proxied request, because that uid belongs to the proxy.

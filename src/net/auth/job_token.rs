@@ -42,7 +42,7 @@ pub(crate) struct AttemptId {
 impl AttemptId {
     /// Returns a pass for this attempt. The pass allows no queues, so code that is unaware of job
     /// tokens denies access.
-    pub(in crate::net) fn pass(self) -> Pass {
+    pub(in crate::net) fn to_pass(self) -> Pass {
         Pass {
             name: format!("job {} fence {}", self.job, self.fence).into(),
             token: ID.parse().ok(),
@@ -54,7 +54,7 @@ impl AttemptId {
     }
 
     /// Extracts the attempt from a pass. Returns `None` unless the pass came from a job token.
-    pub(crate) fn of(pass: &Pass) -> Option<Self> {
+    pub(crate) fn from_pass(pass: &Pass) -> Option<Self> {
         pass.token.filter(|id| id.as_str() == ID)?;
         let (job, fence) = pass.name.strip_prefix("job ")?.split_once(" fence ")?;
         Some(Self { job: job.parse().ok()?, fence: Fence(fence.parse().ok()?) })
@@ -74,7 +74,7 @@ impl JobTokens {
     }
 
     /// Returns the job id in a token, without verifying the token.
-    pub(super) fn job_of(token: &Secret) -> Option<JobId> {
+    pub(super) fn unverified_job_id(token: &Secret) -> Option<JobId> {
         token_format::first_number(token).map(|number| JobId(number.to_be_bytes()))
     }
 
@@ -108,7 +108,7 @@ mod tests {
             let token = node.issue(attempt);
             assert_eq!(token_format::fault(&token), None);
             assert!(JobTokens::is_job_token(&token));
-            assert_eq!(JobTokens::job_of(&token), Some(job));
+            assert_eq!(JobTokens::unverified_job_id(&token), Some(job));
             assert!(node.verify(&token, attempt));
             assert!(!node.verify(&token, AttemptId { fence: Fence(8192), ..attempt }));
             assert!(!node.verify(&token, AttemptId { job: JobId([8; 16]), ..attempt }));
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn the_pass_of_an_attempt_names_it_and_allows_no_queue() {
         let attempt = AttemptId { job: JobId([7; 16]), fence: Fence(u64::MAX) };
-        assert_eq!(AttemptId::of(&attempt.pass()), Some(attempt));
-        assert!(!attempt.pass().is_for(&QueueName::default()));
-        assert_eq!(AttemptId::of(&Pass::full(attempt.pass().name)), None);
+        assert_eq!(AttemptId::from_pass(&attempt.to_pass()), Some(attempt));
+        assert!(!attempt.to_pass().is_for(&QueueName::default()));
+        assert_eq!(AttemptId::from_pass(&Pass::full(attempt.to_pass().name)), None);
     }
 }

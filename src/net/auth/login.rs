@@ -33,10 +33,11 @@ pub(in crate::net) async fn authenticate(
     let Some(token) = token else { return shared.admit(caller, None) };
     let takes_token = !matches!(caller, Caller::Remote(_)) || shared.auth.trusts_others();
     if takes_token && JobTokens::is_job_token(token) {
-        return limited(shared.auth.pending(), by_job_token(ctx, token)).await;
+        return with_permit(shared.auth.pending_permits(), authenticate_job_token(ctx, token))
+            .await;
     }
     if takes_token && shared.auth.may_be_new(token) {
-        limited(shared.auth.pending(), catch_up(ctx)).await?;
+        with_permit(shared.auth.pending_permits(), catch_up(ctx)).await?;
     }
     shared.admit(caller, Some(token))
 }
@@ -51,7 +52,8 @@ pub(in crate::net) async fn authenticate_hello(
 ) -> Result<Arc<Pass>, Refusal> {
     match authenticate(ctx, caller, token).await {
         Err(refusal) if refusal.code == Code::Unavailable && has_own_log(ctx) => {
-            let _still_behind = timeout(CATCH_UP_TIMEOUT, ctx.shared.auth.caught_up()).await;
+            let _still_behind =
+                timeout(CATCH_UP_TIMEOUT, ctx.shared.auth.wait_until_caught_up()).await;
             authenticate(ctx, caller, token).await
         }
         decided => decided,
@@ -64,7 +66,7 @@ pub(in crate::net) fn has_own_log(ctx: &Ctx) -> bool {
     !view.configuration.cluster.is_unknown() && !view.healing
 }
 
-async fn limited<T>(
+async fn with_permit<T>(
     places: &Places,
     check: impl Future<Output = Result<T, Refusal>>,
 ) -> Result<T, Refusal> {
@@ -96,16 +98,16 @@ fn invalid_job_token() -> Refusal {
     Refusal::new(Code::Unauthenticated, text)
 }
 
-async fn by_job_token(ctx: &Ctx, token: &Secret) -> Result<Arc<Pass>, Refusal> {
+async fn authenticate_job_token(ctx: &Ctx, token: &Secret) -> Result<Arc<Pass>, Refusal> {
     let tokens = ctx.shared.auth.job_tokens().ok_or_else(invalid_job_token)?;
-    let job = JobTokens::job_of(token).ok_or_else(invalid_job_token)?;
-    let (attempt, _) = running(ctx, job).await?;
-    tokens.verify(token, attempt).then(|| Arc::new(attempt.pass())).ok_or_else(invalid_job_token)
+    let job = JobTokens::unverified_job_id(token).ok_or_else(invalid_job_token)?;
+    let (attempt, _) = running_attempt(ctx, job).await?;
+    tokens.verify(token, attempt).then(|| Arc::new(attempt.to_pass())).ok_or_else(invalid_job_token)
 }
 
 /// Returns a job's running attempt. A local read is enough, because this node runs an attempt only
 /// after applying its assignment.
-async fn running(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
+async fn running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
     let read = Box::new(Request::GetJob { id });
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     match replica_queries::reply(ctx, request, Duration::ZERO)
@@ -131,7 +133,7 @@ pub(crate) async fn check_readable(
     attempt: AttemptId,
     mut ids: Vec<JobId>,
 ) -> Result<(), Refusal> {
-    let (current, own) = running(ctx, attempt.job).await?;
+    let (current, own) = running_attempt(ctx, attempt.job).await?;
     if current != attempt {
         return Err(invalid_job_token());
     }
@@ -147,11 +149,11 @@ pub(crate) async fn check_readable(
             jobs.is_some_and(|(job, reader)| machine.is_read_by(job, reader))
         })
     });
-    if are_inputs.await? { Ok(()) } else { Err(beyond_job_token()) }
+    if are_inputs.await? { Ok(()) } else { Err(job_token_scope_error()) }
 }
 
 /// Returns the error for a request that a job token does not allow.
-pub(crate) fn beyond_job_token() -> Refusal {
+pub(crate) fn job_token_scope_error() -> Refusal {
     let text = "a job token allows a command only to report progress, save checkpoints, read its \
                 own job, and read the results of that job's inputs: use a regular token for other \
                 requests";

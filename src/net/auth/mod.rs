@@ -41,7 +41,7 @@ use crate::wire::message::{Code, Refusal};
 const ROOT: u32 = 0;
 
 /// Maximum interval between checks of a token's expiry.
-const RECHECK: Duration = Duration::from_secs(24 * 3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a caller should wait before retrying a node that is behind, in milliseconds.
 const RETRY_MS: u64 = 150;
@@ -101,7 +101,7 @@ pub(super) fn not_ready(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) }
 }
 
-fn behind(state: &State) -> Refusal {
+fn lagging_error(state: &State) -> Refusal {
     if state.members.cluster.is_unknown() {
         return not_ready(
             "this node is not part of a cluster yet, so it cannot check credentials: start a \
@@ -141,7 +141,7 @@ impl Auth {
 
     /// Creates the authenticator of a starting node. The node is treated as behind until its Raft
     /// thread publishes a newer state.
-    pub(crate) fn starting(
+    pub(crate) fn for_startup(
         trust: Trust,
         requires_token: bool,
         job_tokens: Option<JobTokens>,
@@ -160,11 +160,11 @@ impl Auth {
 
     /// Replaces the token set and re-authenticates open connections.
     pub fn publish(&self, keys: &Arc<Keys>) {
-        self.publish_with(Arc::clone(keys), Freshness::Current);
+        self.publish_with_freshness(Arc::clone(keys), Freshness::Current);
     }
 
     /// Like `publish`, but also records how up to date the token set is.
-    pub(crate) fn publish_with(&self, keys: Arc<Keys>, freshness: Freshness) {
+    pub(crate) fn publish_with_freshness(&self, keys: Arc<Keys>, freshness: Freshness) {
         self.update(|state| {
             state.has_replayed |= freshness != Freshness::Behind;
             state.was_current |= freshness == Freshness::Current;
@@ -210,7 +210,7 @@ impl Auth {
     }
 
     /// Returns the permits that limit how many callers can wait for the Raft thread.
-    pub(super) fn pending(&self) -> &Places {
+    pub(super) fn pending_permits(&self) -> &Places {
         &self.pending
     }
 
@@ -255,7 +255,7 @@ impl Auth {
             _ if self.is_trusted(caller) || is_open_cluster && self.is_local(caller) => {
                 return Ok(());
             }
-            Caller::Remote(_) if !self.trust.remote => return Err(needs_tls()),
+            Caller::Remote(_) if !self.trust.remote => return Err(tls_required_error()),
             Caller::Remote(_) | Caller::User(_) | Caller::Somebody | Caller::Encrypted(_) => {
                 format!(
                     "{name} cannot act as node {node}: run all nodes of one host as the same user, or \
@@ -267,7 +267,10 @@ impl Auth {
 
     /// Returns a future that completes when the cluster starts to require tokens. Returns `None`
     /// for a trusted peer, which stays admitted.
-    pub(super) fn peer_ended(self: &Arc<Self>, caller: &Caller) -> Option<BoxFuture<'static, ()>> {
+    pub(super) fn peer_revocation(
+        self: &Arc<Self>,
+        caller: &Caller,
+    ) -> Option<BoxFuture<'static, ()>> {
         let auth = Arc::clone(self);
         let closed = async move {
             loop {
@@ -307,7 +310,7 @@ impl Auth {
         if !is_founded && !state.keys.are_required() {
             state.freshness = Freshness::Behind;
         }
-        self.decide(&state, caller, token, now).map(Arc::new)
+        self.authenticate_with(&state, caller, token, now).map(Arc::new)
     }
 
     /// Authenticates a metrics request against the last known token set. An operator can therefore
@@ -319,10 +322,12 @@ impl Auth {
         now: Millis,
     ) -> Option<Arc<Pass>> {
         let state = State { freshness: Freshness::Isolated, ..self.state() };
-        state.was_current.then(|| self.decide(&state, caller, token, now).ok().map(Arc::new))?
+        state
+            .was_current
+            .then(|| self.authenticate_with(&state, caller, token, now).ok().map(Arc::new))?
     }
 
-    fn decide(
+    fn authenticate_with(
         &self,
         state: &State,
         caller: &Caller,
@@ -342,22 +347,23 @@ impl Auth {
         };
         let without_token = without_token.map(|token| Pass { token, ..Pass::full(caller.name()) });
         if token.is_some_and(JobTokens::is_job_token) {
-            return Err(unknown_token());
+            return Err(unknown_token_error());
         }
         let Some((token, id)) = token.and_then(|token| Some((token, token_format::id(token)?)))
         else {
             return without_token.ok_or_else(|| match token {
-                _ if is_behind => behind(state),
-                Some(_) => unknown_token(),
-                None => self.unknown_caller(caller),
+                _ if is_behind => lagging_error(state),
+                Some(_) => unknown_token_error(),
+                None => self.unknown_caller_error(caller),
             });
         };
         if is_behind {
-            return Err(behind(state));
+            return Err(lagging_error(state));
         }
         let is_isolated = state.freshness == Freshness::Isolated;
         let is_unknown = state.keys.get(&id).is_none() && !state.keys.is_revoked(id);
-        match (by_token(&state.keys, token, id, self.corrected(now)), without_token) {
+        match (authenticate_token(&state.keys, token, id, self.corrected_time(now)), without_token)
+        {
             (Ok(pass), _) => Ok(pass),
             // A token from another cluster is ignored if the caller does not need a token here.
             (Err(_), Some(pass)) if state.keys.is_foreign(id) => Ok(pass),
@@ -378,7 +384,7 @@ impl Auth {
     }
 
     /// Corrects a reading of this node's clock, so that one wrong clock expires no token.
-    fn corrected(&self, now: Millis) -> Millis {
+    fn corrected_time(&self, now: Millis) -> Millis {
         Millis(now.0.saturating_add_signed(self.clock_error_ms().saturating_neg()))
     }
 
@@ -392,7 +398,7 @@ impl Auth {
             && token_format::id(token).is_some_and(is_unknown)
     }
 
-    fn unknown_caller(&self, caller: &Caller) -> Refusal {
+    fn unknown_caller_error(&self, caller: &Caller) -> Refusal {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
@@ -414,7 +420,7 @@ impl Auth {
     }
 
     /// Waits until this node is no longer behind.
-    pub(super) async fn caught_up(&self) {
+    pub(super) async fn wait_until_caught_up(&self) {
         loop {
             let State { freshness, changed, .. } = self.state();
             if freshness != Freshness::Behind {
@@ -425,10 +431,10 @@ impl Auth {
     }
 
     /// Explains why a connection is being closed. Call this after [`Self::ended`] completes.
-    pub(super) fn why_ended(&self) -> Refusal {
+    pub(super) fn revocation_reason(&self) -> Refusal {
         let state = self.state();
         if state.freshness == Freshness::Behind {
-            return behind(&state);
+            return lagging_error(&state);
         }
         unauthenticated("the credential of this connection has expired or was revoked")
     }
@@ -454,11 +460,15 @@ impl Auth {
                 // node applies a revocation while catching up.
                 let (state, now) =
                     (State { freshness: Freshness::Current, ..auth.state() }, wall());
-                if !auth.decide(&state, &caller, token.as_ref(), now).is_ok_and(|it| it == *pass) {
+                if !auth
+                    .authenticate_with(&state, &caller, token.as_ref(), now)
+                    .is_ok_and(|it| it == *pass)
+                {
                     return;
                 }
-                let left = pass.expires_ms.map_or(u64::MAX, |at| at.since(auth.corrected(now)));
-                let expiry = tasks::sleep(Duration::from_millis(left).min(RECHECK));
+                let left =
+                    pass.expires_ms.map_or(u64::MAX, |at| at.since(auth.corrected_time(now)));
+                let expiry = tasks::sleep(Duration::from_millis(left).min(RECHECK_INTERVAL));
                 futures::select_biased! {
                     _closed = state.changed.1.recv().fuse() => {}
                     () = expiry.fuse() => {}
@@ -477,7 +487,7 @@ fn check_connection(
 ) -> Result<Option<TokenId>, Refusal> {
     let is_behind = state.freshness == Freshness::Behind;
     match caller {
-        Caller::Remote(_) if !takes_plain => Err(needs_tls()),
+        Caller::Remote(_) if !takes_plain => Err(tls_required_error()),
         Caller::Node(node) if state.members.was_removed(*node) => Err(unauthenticated(format!(
             "node {node} was removed from the cluster, and its certificate is no longer \
              accepted: remove the certificate (RAFTQ_CERT or ~/.config/raftq/client.pem), and use \
@@ -491,21 +501,21 @@ fn check_connection(
             )))
         }
         // An unapplied log entry may revoke this certificate.
-        Caller::Certified(_) | Caller::Node(_) if is_behind => Err(behind(state)),
+        Caller::Certified(_) | Caller::Node(_) if is_behind => Err(lagging_error(state)),
         Caller::Node(node) => Ok(TokenId::for_node(*node)),
         Caller::Certified(name) => Ok(Some(TokenId::for_certificate(name))),
         Caller::Remote(_) | Caller::Encrypted(_) | Caller::User(_) | Caller::Somebody => Ok(None),
     }
 }
 
-fn needs_tls() -> Refusal {
+fn tls_required_error() -> Refusal {
     unauthenticated(
         "this node accepts only TLS from other hosts: specify the cluster's CA certificate \
          (RAFTQ_CA=ca.crt, or https:// with curl --cacert)",
     )
 }
 
-fn unknown_token() -> Refusal {
+fn unknown_token_error() -> Refusal {
     unauthenticated(
         "this token was revoked, or belongs to another cluster: replace or remove it (RAFTQ_TOKEN, \
          RAFTQ_TOKEN_FILE or ~/.config/raftq/token)",
@@ -514,16 +524,21 @@ fn unknown_token() -> Refusal {
 
 /// Finds a token by its id and compares the digest. The check takes the same time for known and
 /// unknown tokens.
-fn by_token(keys: &Keys, token: &Secret, id: TokenId, now: Millis) -> Result<Pass, Refusal> {
+fn authenticate_token(
+    keys: &Keys,
+    token: &Secret,
+    id: TokenId,
+    now: Millis,
+) -> Result<Pass, Refusal> {
     let known = keys.get(&id);
     let digest = known.map_or(&[0; 32], |known| &*known.new.digest);
     let is_same = token_format::is_same(&token_format::digest(token), digest);
-    let known = known.filter(|_| is_same).ok_or_else(unknown_token)?;
+    let known = known.filter(|_| is_same).ok_or_else(unknown_token_error)?;
     if known.new.expires_ms.is_some_and(|at| at <= now) {
         let text = format!("the token {id} has expired: ask for a new one (raftq token add)");
         return Err(unauthenticated(text));
     }
-    Ok(known.pass())
+    Ok(known.to_pass())
 }
 
 #[cfg(test)]
@@ -545,13 +560,13 @@ mod tests {
             expires_ms: None,
         }));
         let keys = Keys::default().at_level(Level::FIRST, Level::NEWEST);
-        let keys = Arc::new(keys.changed(&add, Level::NEWEST, Millis(0)).unwrap());
-        let auth = Auth::starting(Trust::default(), false, None);
+        let keys = Arc::new(keys.with_change(&add, Level::NEWEST, Millis(0)).unwrap());
+        let auth = Auth::for_startup(Trust::default(), false, None);
         let monitors = |token| auth.admit_monitor(&Caller::Somebody, token, Millis(0)).is_some();
-        auth.publish_with(Arc::clone(&keys), Freshness::Behind);
+        auth.publish_with_freshness(Arc::clone(&keys), Freshness::Behind);
         assert!(!monitors(Some(&token)), "it is still replaying");
         auth.publish(&keys);
-        auth.publish_with(keys, Freshness::Behind);
+        auth.publish_with_freshness(keys, Freshness::Behind);
         assert!(monitors(Some(&token)) && !monitors(None));
         let admitted = auth.admit(&Caller::Somebody, Some(&token), true, Millis(0));
         assert_eq!(admitted.unwrap_err().code, Code::Unavailable);

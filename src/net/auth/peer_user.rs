@@ -13,11 +13,11 @@ use rustix::net::{
 };
 
 /// TCP states in which a process may still hold the socket: established or half closed.
-const HELD: [u8; 4] = [1, 4, 5, 8];
+const OPEN_STATES: [u8; 4] = [1, 4, 5, 8];
 
 /// `SOCK_DIAG_BY_FAMILY` and the request flag (`linux/sock_diag.h`, `linux/netlink.h`).
-const BY_FAMILY: u16 = 20;
-const REQUEST: u16 = 1;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLM_F_REQUEST: u16 = 1;
 
 /// `IPPROTO_TCP`.
 const TCP: u8 = 6;
@@ -28,16 +28,16 @@ const INET6: u8 = 10;
 
 /// The size of a request, and field offsets in the response (`linux/inet_diag.h`).
 const REQUEST_BYTES: usize = 72;
-const STATE_AT: usize = 17;
-const USER_AT: usize = 80;
-const INODE_AT: usize = 84;
+const STATE_OFFSET: usize = 17;
+const UID_OFFSET: usize = 80;
+const INODE_OFFSET: usize = 84;
 
 /// Returns the owner of the socket at `other` that is connected to `own`. Returns `None` if the
 /// socket belongs to no local process, or if the kernel does not report the socket.
 #[must_use]
-pub(super) fn user_of(other: SocketAddr, own: SocketAddr) -> Option<u32> {
-    let (other, own) = (plain(other), plain(own));
-    match ask(other, own) {
+pub(super) fn socket_uid(other: SocketAddr, own: SocketAddr) -> Option<u32> {
+    let (other, own) = (unmap_ipv4(other), unmap_ipv4(own));
+    match query_netlink(other, own) {
         Ok(user) => user,
         Err(error) => {
             log::trace!("sock_diag cannot find the owner of socket {other}: {error}");
@@ -47,30 +47,34 @@ pub(super) fn user_of(other: SocketAddr, own: SocketAddr) -> Option<u32> {
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
-fn plain(addr: SocketAddr) -> SocketAddr {
+fn unmap_ipv4(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-fn ask(other: SocketAddr, own: SocketAddr) -> rustix::io::Result<Option<u32>> {
+fn query_netlink(other: SocketAddr, own: SocketAddr) -> rustix::io::Result<Option<u32>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket =
         socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
     // The response is ready when `send` returns.
-    send(&socket, &request(other, own), SendFlags::empty())?;
+    send(&socket, &netlink_request(other, own), SendFlags::empty())?;
     let mut answer = [0; 512];
     let count = recv(&socket, &mut answer[..], RecvFlags::empty())?.0;
     let answer = answer.get(..count).unwrap_or_default();
     // This error does not prove that the socket is missing. The kernel returns the same error if
     // `tcp_diag` is unavailable, or if the socket is bound to a device.
-    if kind_of(answer) == Some(BY_FAMILY) { Ok(read(answer)) } else { Err(Errno::NOENT) }
+    if message_type(answer) == Some(SOCK_DIAG_BY_FAMILY) {
+        Ok(parse_uid(answer))
+    } else {
+        Err(Errno::NOENT)
+    }
 }
 
-fn request(other: SocketAddr, own: SocketAddr) -> Vec<u8> {
+fn netlink_request(other: SocketAddr, own: SocketAddr) -> Vec<u8> {
     let mut request = Vec::with_capacity(REQUEST_BYTES);
     let length = u32::try_from(REQUEST_BYTES).unwrap_or_default();
     request.extend_from_slice(&length.to_ne_bytes());
-    request.extend_from_slice(&BY_FAMILY.to_ne_bytes());
-    request.extend_from_slice(&REQUEST.to_ne_bytes());
+    request.extend_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    request.extend_from_slice(&NLM_F_REQUEST.to_ne_bytes());
     // The sequence number and port can be zero, because this socket receives only one response.
     request.extend_from_slice(&[0; 8]);
     request.extend_from_slice(&[if other.is_ipv4() { INET } else { INET6 }, TCP, 0, 0]);
@@ -91,57 +95,59 @@ fn request(other: SocketAddr, own: SocketAddr) -> Vec<u8> {
     request
 }
 
-fn kind_of(answer: &[u8]) -> Option<u16> {
+fn message_type(answer: &[u8]) -> Option<u16> {
     answer.get(4..6)?.try_into().ok().map(u16::from_ne_bytes)
 }
 
 /// Reads the owner from the description of a socket.
-fn read(answer: &[u8]) -> Option<u32> {
+fn parse_uid(answer: &[u8]) -> Option<u32> {
     let number = |at: usize| {
         let bytes = answer.get(at..at + 4)?;
         bytes.try_into().ok().map(u32::from_ne_bytes)
     };
-    let is_held = HELD.contains(answer.get(STATE_AT)?) && number(INODE_AT)? != 0;
-    if is_held { number(USER_AT) } else { None }
+    let is_held = OPEN_STATES.contains(answer.get(STATE_OFFSET)?) && number(INODE_OFFSET)? != 0;
+    if is_held { number(UID_OFFSET) } else { None }
 }
 
 /// Looks up the owner in `/proc/net`, whose tables grow with the number of connections.
 fn scan_proc_net(other: SocketAddr, own: SocketAddr) -> Option<u32> {
     let find = |table: &str, other: String, own: String| {
-        fs::read_to_string(table).ok()?.lines().find_map(|line| user_in(line, &other, &own))
+        fs::read_to_string(table).ok()?.lines().find_map(|line| uid_in_row(line, &other, &own))
     };
     match (other.ip(), own.ip()) {
         (IpAddr::V4(other_ip), IpAddr::V4(own_ip)) => {
-            let short = |ip: Ipv4Addr, port| format!("{}:{port:04X}", words(&ip.octets()));
-            let long =
-                |ip: Ipv4Addr, port| format!("{}:{port:04X}", words(&ip.to_ipv6_mapped().octets()));
+            let short =
+                |ip: Ipv4Addr, port| format!("{}:{port:04X}", format_proc_addr(&ip.octets()));
+            let long = |ip: Ipv4Addr, port| {
+                format!("{}:{port:04X}", format_proc_addr(&ip.to_ipv6_mapped().octets()))
+            };
             let (from, to) = (other.port(), own.port());
             find("/proc/net/tcp", short(other_ip, from), short(own_ip, to))
                 .or_else(|| find("/proc/net/tcp6", long(other_ip, from), long(own_ip, to)))
         }
         (IpAddr::V6(other_ip), IpAddr::V6(own_ip)) => find(
             "/proc/net/tcp6",
-            format!("{}:{:04X}", words(&other_ip.octets()), other.port()),
-            format!("{}:{:04X}", words(&own_ip.octets()), own.port()),
+            format!("{}:{:04X}", format_proc_addr(&other_ip.octets()), other.port()),
+            format!("{}:{:04X}", format_proc_addr(&own_ip.octets()), own.port()),
         ),
         _ => None,
     }
 }
 
 /// Formats an address as `/proc/net` does: in 32-bit words of native byte order.
-fn words(octets: &[u8]) -> String {
+fn format_proc_addr(octets: &[u8]) -> String {
     let (words, _) = octets.as_chunks::<4>();
     words.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect()
 }
 
 /// Returns the user in a table row, if the row describes the socket.
-fn user_in(line: &str, other: &str, own: &str) -> Option<u32> {
+fn uid_in_row(line: &str, other: &str, own: &str) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let is_it = fields.next()? == other && fields.next()? == own;
     let state = u8::from_str_radix(fields.next()?, 16).ok()?;
     let user = fields.nth(3)?.parse().ok()?;
     let inode: u64 = fields.nth(1)?.parse().ok()?;
-    (is_it && HELD.contains(&state) && inode != 0).then_some(user)
+    (is_it && OPEN_STATES.contains(&state) && inode != 0).then_some(user)
 }
 
 /// Returns a user's name from `/etc/passwd`, or else the uid.
@@ -177,16 +183,16 @@ mod tests {
     use super::*;
 
     /// Returns the connecting end and the accepted end.
-    fn connected(listen: &str, to: &str) -> (TcpStream, TcpStream) {
+    fn socket_pair(listen: &str, to: &str) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind(listen).unwrap();
         let port = listener.local_addr().unwrap().port();
         let caller = TcpStream::connect((to, port)).unwrap();
         (caller, listener.accept().unwrap().0)
     }
 
-    fn both(accepted: &TcpStream) -> [Option<u32>; 2] {
+    fn uids_from_both_sources(accepted: &TcpStream) -> [Option<u32>; 2] {
         let (other, own) = (accepted.peer_addr().unwrap(), accepted.local_addr().unwrap());
-        [user_of(other, own), scan_proc_net(plain(other), plain(own))]
+        [socket_uid(other, own), scan_proc_net(unmap_ipv4(other), unmap_ipv4(own))]
     }
 
     #[test]
@@ -195,11 +201,11 @@ mod tests {
         for (listen, to) in
             [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::]:0", "127.0.0.1")]
         {
-            let (mut caller, accepted) = connected(listen, to);
-            assert_eq!(both(&accepted), [me, me], "{listen}");
+            let (mut caller, accepted) = socket_pair(listen, to);
+            assert_eq!(uids_from_both_sources(&accepted), [me, me], "{listen}");
             caller.write_all(b"x").unwrap();
             caller.shutdown(Shutdown::Write).unwrap();
-            assert_eq!(both(&accepted), [me, me], "half closed, as nc leaves it");
+            assert_eq!(uids_from_both_sources(&accepted), [me, me], "half closed, as nc leaves it");
         }
     }
 
@@ -212,23 +218,23 @@ mod tests {
         caller.bind_device(Some(b"lo")).unwrap();
         caller.connect(&listener.local_addr().unwrap().into()).unwrap();
         let me = Some(rustix::process::geteuid().as_raw());
-        assert_eq!(both(&listener.accept().unwrap().0), [me, me]);
+        assert_eq!(uids_from_both_sources(&listener.accept().unwrap().0), [me, me]);
     }
 
     /// The kernel reports such a socket as owned by root.
     #[test]
     fn disconnected_caller_has_no_user() {
-        let (mut caller, accepted) = connected("127.0.0.1:0", "127.0.0.1");
+        let (mut caller, accepted) = socket_pair("127.0.0.1:0", "127.0.0.1");
         caller.write_all(b"x").unwrap();
         drop(caller);
         // A child that another test forks holds the socket until its `exec`.
         for _ in 0..2000 {
-            if both(&accepted) == [None, None] {
+            if uids_from_both_sources(&accepted) == [None, None] {
                 break;
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert_eq!(both(&accepted), [None, None]);
+        assert_eq!(uids_from_both_sources(&accepted), [None, None]);
     }
 
     #[test]

@@ -30,19 +30,19 @@ use crate::wire::peer::condition::Condition;
 use crate::wire::peer::repair::RepairMessage;
 
 /// A received snapshot leaves this much space for elections and purges.
-const FREE_BYTES_KEPT: u64 = 16 << 20;
+const RESERVED_FREE_BYTES: u64 = 16 << 20;
 
 /// How often the receiver sends a keepalive while it checks and decodes a file.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first message of a bulk connection.
-enum Opening {
+enum FirstMessage {
     Snapshot(BulkMessage),
     Repair(RepairMessage),
     Control(Condition),
 }
 
-impl Opening {
+impl FirstMessage {
     fn read(frame: &Frame) -> Result<Self, WireError> {
         match kind::is_repair(frame.kind) {
             _ if frame.kind == kind::CONDITION => Condition::from_frame(frame).map(Self::Control),
@@ -54,16 +54,17 @@ impl Opening {
 
 /// Serves one bulk connection, which carries one snapshot, one repair message or a control link.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
-    let opening = next_frame(ctx, &mut frames, ctx.config.patience.bulk, Opening::read, |_| {});
+    let opening =
+        next_frame(ctx, &mut frames, ctx.config.patience.bulk, FirstMessage::read, |_| {});
     let ended = match opening.await {
-        Ok(Opening::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
-        Ok(Opening::Repair(message)) => {
+        Ok(FirstMessage::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
+        Ok(FirstMessage::Repair(message)) => {
             return match repair::serve(ctx, &mut frames, node, message).await {
                 Ok(()) => connection::linger_frames(frames, ctx.config.patience.linger).await,
                 Err(error) => log::info!("a repair request from node {node} failed: {error}"),
             };
         }
-        Ok(Opening::Control(first)) => {
+        Ok(FirstMessage::Control(first)) => {
             let ended = control::serve(ctx, frames, first, node, dir).await;
             return log::debug!("the control link from node {node} ended: {ended:?}");
         }
@@ -95,51 +96,57 @@ async fn receive(
     dir: DirId,
 ) -> io::Result<BulkMessage> {
     let BulkMessage::Offer { term, meta, id, bytes } = first else {
-        return Ok(decline(Term(0), "a bulk connection must start with an offer"));
+        return Ok(decline_message(Term(0), "a bulk connection must start with an offer"));
     };
-    match ask(ctx, node, dir, term, meta.clone()).await {
+    match offer_snapshot(ctx, node, dir, term, meta.clone()).await {
         Some(Offer::Wanted) => {}
         Some(Offer::Held) => {
             let reason = "this node has already committed every entry in the snapshot".into();
             return Ok(BulkMessage::Decline { term, held: true, reason });
         }
         Some(Offer::Stale(current)) => {
-            return Ok(decline(current, "the offer is from an old term"));
+            return Ok(decline_message(current, "the offer is from an old term"));
         }
-        None => return Ok(decline(term, "this node timed out while checking the offer")),
+        None => return Ok(decline_message(term, "this node timed out while checking the offer")),
     }
     // The newest offer wins. The previous transfer stops after its current chunk.
     let taken_away = ctx.lanes.take(Lane::Receiving);
     let Ok(one_at_a_time) = timeout(ctx.config.patience.bulk, ctx.receiving.lock()).await else {
-        return Ok(decline(term, "another snapshot is being received"));
+        return Ok(decline_message(term, "another snapshot is being received"));
     };
     let file = SnapshotFile { meta, id, bytes };
-    let taken = take_file(ctx, frames, &file, &taken_away).await;
+    let taken = receive_file(ctx, frames, &file, &taken_away).await;
     drop(one_at_a_time);
     match taken? {
         Ok((meta, machine)) => {
             log::info!("received the snapshot of node {node} up to entry {}", meta.index);
             let received = PeerEvent::Received { from: node, meta, bytes, machine };
-            Ok(hand_over(ctx, term, id, received))
+            Ok(pass_to_raft_thread(ctx, term, id, received))
         }
-        Err(reason) => Ok(decline(term, &reason)),
+        Err(reason) => Ok(decline_message(term, &reason)),
     }
 }
 
-fn hand_over(ctx: &Ctx, term: Term, id: [u8; 16], received: PeerEvent) -> BulkMessage {
+fn pass_to_raft_thread(ctx: &Ctx, term: Term, id: [u8; 16], received: PeerEvent) -> BulkMessage {
     if !ctx.shared.inbox.peer_event(received) {
-        return decline(term, "this node is busy, but has kept the received file");
+        return decline_message(term, "this node is busy, but has kept the received file");
     }
     ctx.metrics().snapshots_received.raise();
     BulkMessage::Done { id }
 }
 
-fn decline(term: Term, reason: &str) -> BulkMessage {
+fn decline_message(term: Term, reason: &str) -> BulkMessage {
     BulkMessage::Decline { term, held: false, reason: reason.into() }
 }
 
 /// Asks the Raft thread whether it wants the snapshot. Returns `None` on timeout.
-async fn ask(ctx: &Ctx, from: NodeId, dir: DirId, term: Term, meta: SnapshotMeta) -> Option<Offer> {
+async fn offer_snapshot(
+    ctx: &Ctx,
+    from: NodeId,
+    dir: DirId,
+    term: Term,
+    meta: SnapshotMeta,
+) -> Option<Offer> {
     let (verdict, answer) = channel::bounded(1);
     if !ctx.shared.inbox.peer_event(PeerEvent::Offered { from, dir, term, meta, verdict }) {
         return None;
@@ -149,14 +156,14 @@ async fn ask(ctx: &Ctx, from: NodeId, dir: DirId, term: Term, meta: SnapshotMeta
 
 /// Receives chunks, starting at the first missing byte. The inner error is reported to the sending
 /// node.
-async fn take_file(
+async fn receive_file(
     ctx: &Ctx,
     frames: &mut Frames,
     file: &SnapshotFile,
     taken_away: &channel::Receiver<()>,
 ) -> io::Result<Result<(SnapshotMeta, Box<Machine>), String>> {
     let (files, begun) = (Arc::clone(&ctx.shared.snapshots), file.clone());
-    let mut next = match alive(ctx, frames, None, move || files.begin(&begun)).await {
+    let mut next = match run_with_keepalive(ctx, frames, None, move || files.begin(&begun)).await {
         Ok(offset) if offset <= file.bytes => offset,
         Ok(offset) => {
             return Ok(Err(format!("received {offset} bytes of a {}-byte file", file.bytes)));
@@ -166,7 +173,7 @@ async fn take_file(
     // The free space is 0 until it has been measured.
     let (free, is_short) =
         (ctx.metrics().disk_free_bytes.value(), ctx.metrics().disk_is_short.value());
-    if file.bytes - next > free.saturating_sub(FREE_BYTES_KEPT) && (free > 0 || is_short > 0) {
+    if file.bytes - next > free.saturating_sub(RESERVED_FREE_BYTES) && (free > 0 || is_short > 0) {
         return Ok(Err(format!(
             "the snapshot does not fit into the {free} free bytes of the disk"
         )));
@@ -199,7 +206,7 @@ async fn take_file(
     }
     let (files, id) = (Arc::clone(&ctx.shared.snapshots), file.id);
     let whole = BulkMessage::Window { id, offset: next };
-    Ok(alive(ctx, frames, Some(&whole), move || files.finish(id)).await)
+    Ok(run_with_keepalive(ctx, frames, Some(&whole), move || files.finish(id)).await)
 }
 
 fn ends_within(offset: u64, data: &Bytes, bytes: u64) -> bool {
@@ -209,7 +216,7 @@ fn ends_within(offset: u64, data: &Bytes, bytes: u64) -> bool {
 
 /// Runs `work` on a blocking thread. Meanwhile, `word` is resent as a keepalive. The work continues
 /// if the sender disconnects, because a complete file no longer needs the sender.
-async fn alive<T: Send + 'static>(
+async fn run_with_keepalive<T: Send + 'static>(
     ctx: &Ctx,
     frames: &mut Frames,
     mut word: Option<&BulkMessage>,

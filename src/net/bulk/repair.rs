@@ -43,7 +43,7 @@ pub(super) async fn serve(
         RepairMessage::FetchOutput(id) => send_copy(ctx, frames, id, StoredPart::Output).await,
         RepairMessage::Damage(is_damaged) => {
             if let Some(status) = ctx.shared.snapshots.status() {
-                status.peer_reported(node, is_damaged, (ctx.shared.clock)());
+                status.record_peer_report(node, is_damaged, (ctx.shared.clock)());
             }
             Ok(())
         }

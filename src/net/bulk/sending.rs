@@ -73,7 +73,7 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
                 return;
             }
         },
-        outcome = deliver(&ctx, &transfer, &awaits_done).fuse() => outcome.map_err(Some),
+        outcome = send_with_retries(&ctx, &transfer, &awaits_done).fuse() => outcome.map_err(Some),
     };
     match &outcome {
         Ok(index) => {
@@ -94,7 +94,7 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
     }
 }
 
-async fn deliver(
+async fn send_with_retries(
     ctx: &Ctx,
     transfer: &Transfer,
     awaits_done: &AtomicBool,
@@ -148,7 +148,7 @@ async fn attempt_once(
                     file.bytes
                 );
             }
-            let streamed = stream(ctx, &mut frames, &file, offset, awaits_done).await;
+            let streamed = send_chunks(ctx, &mut frames, &file, offset, awaits_done).await;
             if matches!(streamed, Err(TransferError::Final(_))) {
                 let files = Arc::clone(&ctx.shared.snapshots);
                 tasks::spawn_blocking(move || files.distrust(id)).await;
@@ -169,7 +169,7 @@ async fn attempt_once(
 
 /// Sends chunks from `offset`, until the receiver reports `Done`. At most one window of data is
 /// unacknowledged.
-async fn stream(
+async fn send_chunks(
     ctx: &Ctx,
     frames: &mut Frames,
     file: &SnapshotFile,

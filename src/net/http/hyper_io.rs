@@ -21,9 +21,9 @@ const READ_BYTES: usize = 8 << 10;
 
 /// Time allowed for a response after the client has closed its side. `nc` half-closes after a piped
 /// request and waits for the response. For most other clients, a closed side means a disconnect.
-const HALF_CLOSED_MAX: Duration = Duration::from_secs(2);
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Pause = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BoxSleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What a connection's socket and its request handler know about the current request.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ struct Progress {
     /// Whether input has arrived since the last response.
     has_input: bool,
     /// Whether a request is waiting for its response.
-    is_answering: bool,
+    is_responding: bool,
 }
 
 impl Exchange {
@@ -45,16 +45,16 @@ impl Exchange {
     }
 
     /// Records that the head of a request is complete, and returns the request's epoch.
-    pub(super) fn begin(&self) -> Epoch {
+    pub(super) fn begin_request(&self) -> Epoch {
         let mut progress = self.progress();
-        progress.is_answering = true;
+        progress.is_responding = true;
         progress.epoch
     }
 
     /// Records that the response is ready.
-    pub(super) fn end(&self) {
+    pub(super) fn end_request(&self) {
         let mut progress = self.progress();
-        (progress.has_input, progress.is_answering) = (false, false);
+        (progress.has_input, progress.is_responding) = (false, false);
     }
 }
 
@@ -64,27 +64,32 @@ pub(in crate::net) struct Socket {
     /// Bytes to return before the rest of the stream.
     received: Bytes,
     /// Write timeout.
-    patience: Duration,
+    write_timeout: Duration,
     /// Set while a write is blocked.
-    stalled: Option<Pause>,
+    write_deadline: Option<BoxSleep>,
     arrivals: Arrivals,
     exchange: Exchange,
     /// Set once the other end has closed its side.
-    ending: Option<Pause>,
+    close_deadline: Option<BoxSleep>,
 }
 
 impl Socket {
     /// `epoch` is that of the bytes in `received`.
-    pub(super) fn new(stream: Stream, received: Vec<u8>, epoch: Epoch, patience: Duration) -> Self {
-        let progress = Progress { epoch, has_input: true, is_answering: false };
+    pub(super) fn new(
+        stream: Stream,
+        received: Vec<u8>,
+        epoch: Epoch,
+        write_timeout: Duration,
+    ) -> Self {
+        let progress = Progress { epoch, has_input: true, is_responding: false };
         Self {
             stream,
             received: received.into(),
-            patience,
-            stalled: None,
-            arrivals: Arrivals::since(epoch),
+            write_timeout,
+            write_deadline: None,
+            arrivals: Arrivals::from_epoch(epoch),
             exchange: Exchange(Arc::new(Mutex::new(progress))),
-            ending: None,
+            close_deadline: None,
         }
     }
 
@@ -98,9 +103,9 @@ impl Socket {
         let read = Pin::new(&mut self.stream).poll_read(cx, chunk);
         let mut progress = self.exchange.progress();
         if read.is_ready() {
-            (progress.epoch, progress.has_input) = (self.arrivals.received(), true);
+            (progress.epoch, progress.has_input) = (self.arrivals.input_epoch(), true);
         } else if !progress.has_input {
-            self.arrivals.found_empty(read_in);
+            self.arrivals.mark_empty(read_in);
         }
         read
     }
@@ -121,9 +126,9 @@ impl Read for Socket {
         let room = into.remaining().min(READ_BYTES);
         let chunk = chunk.get_mut(..room).unwrap_or_default();
         let count = ready!(self.poll_input(cx, chunk))?;
-        if count == 0 && (self.exchange.progress().is_answering || self.stalled.is_some()) {
-            let pause = || -> Pause { Box::pin(task::sleep(HALF_CLOSED_MAX)) };
-            ready!(self.ending.get_or_insert_with(pause).as_mut().poll(cx));
+        if count == 0 && (self.exchange.progress().is_responding || self.write_deadline.is_some()) {
+            let pause = || -> BoxSleep { Box::pin(task::sleep(HALF_CLOSED_TIMEOUT)) };
+            ready!(self.close_deadline.get_or_insert_with(pause).as_mut().poll(cx));
         }
         into.put_slice(chunk.get(..count).unwrap_or_default());
         Poll::Ready(Ok(()))
@@ -138,11 +143,11 @@ impl Socket {
         done: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if done.is_ready() {
-            self.stalled = None;
+            self.write_deadline = None;
             return done;
         }
-        let patience = self.patience;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(task::sleep(patience)));
+        let patience = self.write_timeout;
+        let stalled = self.write_deadline.get_or_insert_with(|| Box::pin(task::sleep(patience)));
         ready!(stalled.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
@@ -175,7 +180,7 @@ impl Write for Socket {
 pub(in crate::net) struct Clock;
 
 /// A sleep that is `Sync`, as hyper requires. Only its owner polls it.
-struct SharedSleep(Mutex<Pause>);
+struct SharedSleep(Mutex<BoxSleep>);
 
 impl Future for SharedSleep {
     type Output = ();

@@ -28,18 +28,18 @@ pub type Response = hyper::Response<Body>;
 #[derive(Clone, Debug)]
 pub struct Admitted(pub Result<Arc<Pass>, Refusal>);
 
-struct WhileAdmitted {
+struct RevocableBody {
     body: Body,
-    ended: BoxFuture<'static, ()>,
+    revoked: BoxFuture<'static, ()>,
 }
 
 /// Wraps a body so that it fails when its reader loses access.
 #[must_use]
-pub fn while_admitted(body: Body, ended: BoxFuture<'static, ()>) -> Body {
-    WhileAdmitted { body, ended }.boxed_unsync()
+pub fn while_admitted(body: Body, revoked: BoxFuture<'static, ()>) -> Body {
+    RevocableBody { body, revoked }.boxed_unsync()
 }
 
-impl hyper::body::Body for WhileAdmitted {
+impl hyper::body::Body for RevocableBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -47,7 +47,7 @@ impl hyper::body::Body for WhileAdmitted {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if self.ended.poll_unpin(cx).is_ready() {
+        if self.revoked.poll_unpin(cx).is_ready() {
             return Poll::Ready(Some(Err(io::ErrorKind::PermissionDenied.into())));
         }
         Pin::new(&mut self.body).poll_frame(cx)

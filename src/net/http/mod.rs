@@ -45,15 +45,15 @@ pub const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// Timeout for an idle connection and for a request head. Responses advertise a timeout, so that
 /// clients avoid reusing a connection that is about to close.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The advertised timeout, which is slightly shorter.
-const IDLE_ADVERTISED: &str = "timeout=15";
+const ADVERTISED_IDLE_TIMEOUT: &str = "timeout=15";
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// Headers that mark a request as forwarded by a proxy.
-const FORWARDING: [&str; 7] = [
+const PROXY_HEADERS: [&str; 7] = [
     "forwarded",
     "via",
     "x-forwarded-for",
@@ -64,7 +64,7 @@ const FORWARDING: [&str; 7] = [
 ];
 
 /// The preface of HTTP/2 with prior knowledge, which is not supported.
-const HTTP_2: &[u8] = b"PRI * HTTP/2.0";
+const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// The Raft thread is unhealthy after this long without a turn. Turns normally run every 10 ms.
 const TURN_MS_MAX: u64 = 3_000;
@@ -80,11 +80,11 @@ pub async fn serve(
     received: Vec<u8>,
     is_reserved: bool,
 ) {
-    serve_since(ctx, stream, Epoch::current(), caller, received, is_reserved).await;
+    serve_from_epoch(ctx, stream, Epoch::current(), caller, received, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
-pub(super) async fn serve_since(
+pub(super) async fn serve_from_epoch(
     ctx: &Arc<Ctx>,
     stream: Stream,
     since: Epoch,
@@ -96,7 +96,7 @@ pub(super) async fn serve_since(
         ctx.metrics().connections_refused.raise();
         return refuse(ctx, stream, "503 Service Unavailable", "too many connections").await;
     };
-    if received.starts_with(HTTP_2) {
+    if received.starts_with(HTTP_2_PREFACE) {
         return refuse(ctx, stream, "400 Bad Request", "this node speaks HTTP/1.1").await;
     }
     let mut last = stream.clone();
@@ -105,11 +105,11 @@ pub(super) async fn serve_since(
     let is_still_sending = &AtomicBool::new(false);
     let service = service_fn(|mut request: Request| {
         let (ctx, exchange, caller) = (Arc::clone(ctx), exchange.clone(), caller.clone());
-        request.extensions_mut().insert(exchange.begin());
+        request.extensions_mut().insert(exchange.begin_request());
         async move {
             let is_large =
                 request.body().size_hint().upper().is_none_or(|it| it > HEAD_BYTES_MAX as u64);
-            let mut answer = answer(ctx, request, caller, is_reserved).await;
+            let mut answer = respond(ctx, request, caller, is_reserved).await;
             let is_deferred = matches!(
                 answer.status(),
                 StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
@@ -119,13 +119,13 @@ pub(super) async fn serve_since(
                 answer.headers_mut().remove(KEEP_ALIVE);
                 answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            exchange.end();
+            exchange.end_request();
             Ok::<_, Infallible>(answer)
         }
     });
     let mut connection = http1::Builder::new()
         .timer(Clock)
-        .header_read_timeout(IDLE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(2 * HEAD_BYTES_MAX)
         .keep_alive(!is_reserved)
@@ -171,7 +171,7 @@ pub async fn refuse(ctx: &Ctx, mut stream: Stream, status: &str, why: &str) {
     linger(&mut stream, ctx.config.patience.linger).await;
 }
 
-async fn answer(
+async fn respond(
     ctx: Arc<Ctx>,
     mut request: Request,
     caller: Caller,
@@ -184,8 +184,8 @@ async fn answer(
         no.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         return no;
     }
-    let token = token_in(request.headers());
-    let is_proxied = FORWARDING.iter().any(|name| request.headers().contains_key(*name));
+    let token = token_from_headers(request.headers());
+    let is_proxied = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
     let caller = if is_proxied { caller.behind_proxy() } else { caller };
     let admitted = Admitted(match request.uri().path() {
         // Probes must never wait for the Raft thread.
@@ -200,7 +200,7 @@ async fn answer(
         _ => login::authenticate(&ctx, &caller, token.as_ref()).await,
     });
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let pass = admitted.0.as_ref().ok().filter(|pass| AttemptId::of(pass).is_none());
+    let pass = admitted.0.as_ref().ok().filter(|pass| AttemptId::from_pass(pass).is_none());
     let mut ended =
         pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
     // A request without a host was probably typed by hand, so its sender expects the connection to
@@ -219,13 +219,13 @@ async fn answer(
         (None, None) => text(StatusCode::NOT_FOUND, "try /metrics, /healthz or /readyz\n"),
     };
     if is_read && ended.as_mut().is_some_and(|ended| ended.now_or_never().is_some()) {
-        (answer, ended) = (rejected(&ctx.shared.auth.why_ended()), None);
+        (answer, ended) = (rejection_response(&ctx.shared.auth.revocation_reason()), None);
     }
     let headers = answer.headers_mut();
     if is_by_hand {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     } else if !headers.contains_key(CONNECTION) {
-        headers.insert(KEEP_ALIVE, HeaderValue::from_static(IDLE_ADVERTISED));
+        headers.insert(KEEP_ALIVE, HeaderValue::from_static(ADVERTISED_IDLE_TIMEOUT));
     }
     if let Some(ended) = ended {
         answer = answer.map(|body| while_admitted(body, ended));
@@ -237,7 +237,7 @@ async fn answer(
 }
 
 /// Returns the `Bearer` token or the `Basic` password. `Basic` lets a browser prompt for the token.
-fn token_in(headers: &HeaderMap) -> Option<Secret> {
+fn token_from_headers(headers: &HeaderMap) -> Option<Secret> {
     let (scheme, rest) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(Secret::new(rest.trim()));
@@ -271,7 +271,7 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
                 page.headers_mut().insert(CONTENT_TYPE, kind);
                 page
             }
-            Err(refusal) => rejected(&refusal),
+            Err(refusal) => rejection_response(&refusal),
         },
         "/healthz" => match health(shared) {
             Ok(()) => text(StatusCode::OK, "ok\n"),
@@ -288,7 +288,7 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
 }
 
 /// Turns a failed authentication or authorization into a plain-text response.
-fn rejected(refusal: &Refusal) -> Response {
+fn rejection_response(refusal: &Refusal) -> Response {
     let status = if refusal.code == Code::Unauthenticated {
         StatusCode::UNAUTHORIZED
     } else if refusal.is_retryable() {

@@ -15,31 +15,32 @@ use crate::wire::message::Refusal;
 
 /// A response up to this size is not counted. A larger one is passed on in pieces of this size,
 /// because hyper copies each piece into a buffer that never shrinks.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// Reserves the memory of a complete response. Streams have their own limits. Fails only if
 /// `is_repeatable`, because the caller of a write must learn its outcome.
-pub(crate) fn counted(
+pub(crate) fn charge_to_budget(
     response: Response,
     budget: &Budget,
     is_repeatable: bool,
 ) -> Result<Response, Refusal> {
     let bytes = response.body().size_hint().exact().and_then(|it| usize::try_from(it).ok());
-    let Some(bytes) = bytes.filter(|bytes| *bytes > PIECE_BYTES) else { return Ok(response) };
+    let Some(bytes) = bytes.filter(|bytes| *bytes > CHUNK_BYTES) else { return Ok(response) };
     let bytes_max = if is_repeatable { budget.bytes_max() } else { usize::MAX };
-    let hold = budget.hold_below(bytes.min(bytes_max), bytes_max);
+    let hold = budget.reserve_below(bytes.min(bytes_max), bytes_max);
     let hold = hold.ok_or_else(|| admission::full("too many large responses are being sent"))?;
-    Ok(response.map(|body| Unsent { body, rest: Bytes::new(), _hold: hold }.boxed_unsync()))
+    Ok(response
+        .map(|body| BudgetedBody { body, rest: Bytes::new(), _reservation: hold }.boxed_unsync()))
 }
 
-struct Unsent {
+struct BudgetedBody {
     body: Body,
     /// What remains of the body's current frame.
     rest: Bytes,
-    _hold: Hold,
+    _reservation: Hold,
 }
 
-impl hyper::body::Body for Unsent {
+impl hyper::body::Body for BudgetedBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -54,7 +55,7 @@ impl hyper::body::Body for Unsent {
                 None => return Poll::Ready(None),
             }
         }
-        let count = self.rest.len().min(PIECE_BYTES);
+        let count = self.rest.len().min(CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(count)))))
     }
 
@@ -74,15 +75,15 @@ mod tests {
 
     #[test]
     fn only_large_responses_to_reads_are_rejected() {
-        let budget = Budget::new(3 * PIECE_BYTES);
+        let budget = Budget::new(3 * CHUNK_BYTES);
         let count = |bytes, is_repeatable| {
-            counted(Response::new(whole(vec![7; bytes])), &budget, is_repeatable)
+            charge_to_budget(Response::new(whole(vec![7; bytes])), &budget, is_repeatable)
         };
-        let first = count(2 * PIECE_BYTES + 1, true).unwrap();
-        assert!(count(PIECE_BYTES + 1, true).is_err_and(|refusal| refusal.is_retryable()));
-        assert!(count(PIECE_BYTES, true).is_ok() && count(9 * PIECE_BYTES, false).is_ok());
+        let first = count(2 * CHUNK_BYTES + 1, true).unwrap();
+        assert!(count(CHUNK_BYTES + 1, true).is_err_and(|refusal| refusal.is_retryable()));
+        assert!(count(CHUNK_BYTES, true).is_ok() && count(9 * CHUNK_BYTES, false).is_ok());
         let sent = crate::tasks::block_on(first.into_body().collect()).unwrap().to_bytes();
-        assert_eq!(sent, vec![7; 2 * PIECE_BYTES + 1]);
+        assert_eq!(sent, vec![7; 2 * CHUNK_BYTES + 1]);
         assert_eq!(budget.held(), 0);
     }
 }

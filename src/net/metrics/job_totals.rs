@@ -39,7 +39,7 @@ pub(super) fn render(
 
     let name = "jobs_finished_total";
     let help = "Jobs that completed, failed or were cancelled while this process was leader.";
-    page.head(name, help, "counter");
+    page.header(name, help, "counter");
     for (labels, it) in &rows {
         for (status, count) in
             [("completed", it.completed), ("failed", it.failed), ("cancelled", it.cancelled)]
@@ -50,7 +50,7 @@ pub(super) fn render(
 
     let name = "attempts_failed_total";
     let help = "Attempts that failed while this process was leader, whether retried or not.";
-    page.head(name, help, "counter");
+    page.header(name, help, "counter");
     for (labels, it) in &rows {
         page.line(format_args!("raftq_{name}{{{labels}}} {}", it.attempts_failed));
     }
@@ -58,19 +58,22 @@ pub(super) fn render(
     let name = "attempt_duration_seconds";
     let help = "Time from assignment to result, of the attempts that completed or failed while \
                 this process was leader.";
-    page.head(name, help, "histogram");
-    let bounds = BUCKETS_MS.map(|ms| seconds(ms).to_string());
+    page.header(name, help, "histogram");
+    let bounds = BUCKETS_MS.map(|ms| ms_to_seconds(ms).to_string());
     for (labels, it) in &rows {
         let mut count = 0;
         for (bound, more) in bounds.iter().map(String::as_str).chain(["+Inf"]).zip(it.attempts) {
             count += more;
             page.line(format_args!("raftq_{name}_bucket{{{labels},le=\"{bound}\"}} {count}"));
         }
-        page.line(format_args!("raftq_{name}_sum{{{labels}}} {}", seconds(it.duration_sum_ms)));
+        page.line(format_args!(
+            "raftq_{name}_sum{{{labels}}} {}",
+            ms_to_seconds(it.duration_sum_ms)
+        ));
         page.line(format_args!("raftq_{name}_count{{{labels}}} {count}"));
     }
 }
 
-fn seconds(ms: u64) -> f64 {
+fn ms_to_seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
 }

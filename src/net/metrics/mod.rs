@@ -177,8 +177,8 @@ impl Metrics {
         self.commit_index.set(status.commit_index.0);
         self.applied_index.set(machine.applied_index().0);
         self.last_index.set(status.last_index.0);
-        self.log_memory_entries.set(number(status.window_entries));
-        self.log_memory_bytes.set(number(status.window_bytes));
+        self.log_memory_entries.set(count_as_u64(status.window_entries));
+        self.log_memory_bytes.set(count_as_u64(status.window_bytes));
         self.snapshot_index.set(status.snapshot_index.0);
         let counts = machine.counts();
         for (status, gauge) in Status::ALL.iter().zip(&self.jobs) {
@@ -186,7 +186,7 @@ impl Metrics {
         }
         self.jobs_held.set(counts.held);
         self.dead_bytes.set(counts.dead_bytes);
-        self.crons.set(number(machine.crons().len()));
+        self.crons.set(count_as_u64(machine.crons().len()));
         self.workers_live.set(counts.workers_live);
         self.machine_bytes.set(counts.resident_bytes);
         self.machine_limit_bytes.set(machine.limits().resident_bytes_max);
@@ -241,6 +241,6 @@ impl Metrics {
     }
 }
 
-fn number(count: usize) -> u64 {
+fn count_as_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }

@@ -48,7 +48,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let known = &view.configuration;
     page.count("voters", "Voting members.", known.voters.len());
     page.count("learners", "Non-voting members: learners and observers.", known.learners.len());
-    certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
+    render_certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
     let help = "Proposals that are queued or uncommitted. Submits are rejected at 256 proposals.";
     page.count("proposals_pending", help, ctx.shared.inbox.proposals_pending());
     if let Some(status) = ctx.shared.snapshots.status() {
@@ -62,7 +62,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let own = replica_queries::reply(ctx, Request::GetHealth { local: true }, Duration::ZERO);
     let Ok(own) = timeout(QUERY_TIMEOUT, own).await else { return page.text };
     if let Ok(Reply::Health { findings: found, .. }) = own {
-        findings(&found, &mut page);
+        render_findings(&found, &mut page);
     }
     let look = timeout(QUERY_TIMEOUT, replica_queries::local_view(ctx)).await;
     let Ok(Ok(look)) = look else { return page.text };
@@ -77,9 +77,9 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let now = (ctx.shared.wall)();
     let looked = replica_queries::run_with_permit(&ctx.images.lists, move || {
         let mut page = Page::default();
-        members(&look.cluster, &mut page);
-        queues(&look.machine, now, &mut page);
-        crons(&look.machine, &mut page);
+        render_members(&look.cluster, &mut page);
+        render_queues(&look.machine, now, &mut page);
+        render_crons(&look.machine, &mut page);
         let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
         page.count("attempts_detached", help, look.machine.leases().detached_count());
         page.text
@@ -89,7 +89,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.
-fn certificates(expiry: Option<Expiry>, page: &mut Page) {
+fn render_certificates(expiry: Option<Expiry>, page: &mut Page) {
     let ca = expiry.and_then(|expiry| expiry.ca);
     let mut gauge = |name, help, seconds: Option<i64>| {
         page.value(name, help, seconds.and_then(|it| u64::try_from(it).ok()).unwrap_or(0));
@@ -107,21 +107,21 @@ fn certificates(expiry: Option<Expiry>, page: &mut Page) {
     gauge("ca_lifetime_seconds", "Total lifetime of the CA.", ca.map(Validity::lifetime_seconds));
 }
 
-fn findings(findings: &[Finding], page: &mut Page) {
+fn render_findings(findings: &[Finding], page: &mut Page) {
     let problems = findings.iter().filter(|it| it.is_problem).count();
     page.count("problems", "Findings that impair work or fault tolerance.", problems);
     let labels = findings.iter().map(|it| {
         let member = it.node.map_or(String::new(), |id| id.to_string());
         format!("kind=\"{}\",severity=\"{}\",member=\"{member}\"", it.kind, it.severity())
     });
-    page.present(
+    page.presence_gauge(
         "finding",
         "1 for each finding of this node, or 0 without labels if it has none.",
         labels,
     );
 }
 
-fn members(status: &ClusterStatus, page: &mut Page) {
+fn render_members(status: &ClusterStatus, page: &mut Page) {
     let nodes = || status.nodes.iter();
     let alive = nodes().map(|node| (node.id, u64::from(node.is_alive)));
     page.gauges("member_alive", "1 if the leader can reach this member.", "member", alive);
@@ -131,17 +131,17 @@ fn members(status: &ClusterStatus, page: &mut Page) {
     let spare = status.in_sync.len().saturating_sub(majority(status.voters().count()));
     page.count("failures_tolerated", "Voters that can fail without loss of the quorum.", spare);
     let help = "1 if two members have computed different states from the same log, otherwise 0.";
-    page.flag("digests_differ", help, differ(nodes().map(|node| node.digest.as_str())));
+    page.flag("digests_differ", help, digests_differ(nodes().map(|node| node.digest.as_str())));
 }
 
 /// Compares the digests in a leader's status. All digests refer to the same index. An unknown
 /// digest is empty.
-fn differ<'a>(digests: impl Iterator<Item = &'a str>) -> bool {
+fn digests_differ<'a>(digests: impl Iterator<Item = &'a str>) -> bool {
     digests.filter(|digest| !digest.is_empty()).collect_set().len() > 1
 }
 
-fn queues(machine: &Machine, now: Millis, page: &mut Page) {
-    let waited = |job: &Job| now.0.saturating_sub(waits_since_ms(job)) / 1000;
+fn render_queues(machine: &Machine, now: Millis, page: &mut Page) {
+    let waited = |job: &Job| now.0.saturating_sub(waiting_since_ms(job)) / 1000;
     let mut rows = Vec::new();
     for (name, queue) in machine.queues() {
         let seconds = machine.first_waiting(name).map_or(0, |job| waited(job));
@@ -156,7 +156,7 @@ fn queues(machine: &Machine, now: Millis, page: &mut Page) {
     page.gauges("queue_wait_seconds", help, "queue", waits);
 }
 
-fn crons(machine: &Machine, page: &mut Page) {
+fn render_crons(machine: &Machine, page: &mut Page) {
     let crons: Vec<CronView> =
         machine.crons().after(None).map(|it| machine.cron_view(it, false)).collect();
     let mut highest = |name, help, value: fn(&CronView) -> u64| {
@@ -194,7 +194,7 @@ fn crons(machine: &Machine, page: &mut Page) {
 
 /// Returns when the job began to wait: at its submission, its requested start or the end of its
 /// last attempt, whichever is latest.
-fn waits_since_ms(job: &Job) -> u64 {
+fn waiting_since_ms(job: &Job) -> u64 {
     let tried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.ended_ms);
     job.requested_start_ms().into_iter().chain(tried).fold(job.created_ms, Ord::max).0
 }
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn digests_differ_only_if_two_are_known() {
-        assert!(differ(["aa", "", "ab"].into_iter()));
-        assert!(!differ(["aa", "", "aa"].into_iter()));
+        assert!(digests_differ(["aa", "", "ab"].into_iter()));
+        assert!(!digests_differ(["aa", "", "aa"].into_iter()));
     }
 }

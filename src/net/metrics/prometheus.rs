@@ -17,7 +17,7 @@ impl Page {
         self.text.push('\n');
     }
 
-    pub(super) fn head(&mut self, name: &str, help: &str, kind: &str) {
+    pub(super) fn header(&mut self, name: &str, help: &str, kind: &str) {
         self.line(format_args!("# HELP raftq_{name} {help}"));
         self.line(format_args!("# TYPE raftq_{name} {kind}"));
     }
@@ -27,7 +27,7 @@ impl Page {
     }
 
     pub(in crate::net) fn value(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, help, "gauge");
+        self.header(name, help, "gauge");
         self.line(format_args!("raftq_{name} {value}"));
     }
 
@@ -40,18 +40,18 @@ impl Page {
     }
 
     pub(in crate::net) fn signed(&mut self, name: &str, help: &str, value: i64) {
-        self.head(name, help, "gauge");
+        self.header(name, help, "gauge");
         self.line(format_args!("raftq_{name} {value}"));
     }
 
     /// Writes a gauge that is 1 for each set of labels, or 0 if there is none.
-    pub(in crate::net) fn present(
+    pub(in crate::net) fn presence_gauge(
         &mut self,
         name: &str,
         help: &str,
         rows: impl Iterator<Item = String>,
     ) {
-        self.head(name, help, "gauge");
+        self.header(name, help, "gauge");
         let mut rows = rows.peekable();
         if rows.peek().is_none() {
             self.line(format_args!("raftq_{name} 0"));
@@ -67,14 +67,14 @@ impl Page {
         label: &str,
         rows: impl Iterator<Item = (impl std::fmt::Display, u64)>,
     ) {
-        self.head(name, help, "gauge");
+        self.header(name, help, "gauge");
         for (value, number) in rows {
             self.line(format_args!("raftq_{name}{{{label}=\"{value}\"}} {number}"));
         }
     }
 
     pub(in crate::net) fn counter(&mut self, name: &str, help: &str, number: &Number) {
-        self.head(name, help, "counter");
+        self.header(name, help, "counter");
         self.line(format_args!("raftq_{name} {}", number.value()));
     }
 
@@ -86,7 +86,7 @@ impl Page {
         label: &str,
         rows: impl IntoIterator<Item = (&'a str, &'a Number)>,
     ) {
-        self.head(name, help, "counter");
+        self.header(name, help, "counter");
         for (value, number) in rows {
             self.line(format_args!("raftq_{name}{{{label}=\"{value}\"}} {}", number.value()));
         }

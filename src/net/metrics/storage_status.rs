@@ -35,7 +35,7 @@ impl StorageStatus {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::net) fn peer_reported(&self, peer: NodeId, is_damaged: bool, now: Ticks) {
+    pub(in crate::net) fn record_peer_report(&self, peer: NodeId, is_damaged: bool, now: Ticks) {
         match is_damaged {
             true => self.peers().insert(peer, now),
             false => self.peers().remove(&peer),

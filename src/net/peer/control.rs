@@ -36,11 +36,11 @@ impl ControlQueue {
         target: Arc<Target>,
     ) -> (Self, impl Future<Output = ()>) {
         let ((frames, queued), is_up) = (channel::bounded(FRAMES_MAX), Arc::default());
-        (Self { frames, is_up: Arc::clone(&is_up) }, keep_link(ctx, to, target, queued, is_up))
+        (Self { frames, is_up: Arc::clone(&is_up) }, maintain_link(ctx, to, target, queued, is_up))
     }
 
     /// Queues a condition. Each condition also makes a link that is down dial again.
-    pub(in crate::net) fn report(&self, condition: &Condition) {
+    pub(in crate::net) fn send_condition(&self, condition: &Condition) {
         let _is_full = self.frames.try_send(condition.to_frame()).is_err();
     }
 
@@ -50,7 +50,7 @@ impl ControlQueue {
     }
 }
 
-async fn keep_link(
+async fn maintain_link(
     ctx: Arc<Ctx>,
     to: NodeId,
     target: Arc<Target>,
@@ -62,7 +62,7 @@ async fn keep_link(
         else {
             continue;
         };
-        let frames = match connection::call_control(&ctx, to, &addr).await {
+        let frames = match connection::connect_control_link(&ctx, to, &addr).await {
             Ok(called) if called.dir == dir => called.frames,
             Ok(_) | Err(_) => {
                 // The conditions that were queued meanwhile are stale.
@@ -71,7 +71,7 @@ async fn keep_link(
             }
         };
         is_up.store(true, Ordering::Relaxed);
-        if let Err(error) = use_link(&ctx, frames, first, &queued, &target).await {
+        if let Err(error) = run_link(&ctx, frames, first, &queued, &target).await {
             log::debug!("the control link to node {to} ended: {error}");
         }
         is_up.store(false, Ordering::Relaxed);
@@ -79,7 +79,7 @@ async fn keep_link(
 }
 
 /// Sends frames until this link or the main link ends.
-async fn use_link(
+async fn run_link(
     ctx: &Ctx,
     mut frames: Frames,
     mut frame: Frame,
@@ -107,9 +107,14 @@ pub(in crate::net) async fn serve(
     let inbox = &ctx.shared.inbox;
     let receive = |condition: Condition| {
         if let Some(links) = &condition.links {
-            ctx.lanes.round_trips.receive(ctx.config.node, node, links, round_trips::now_ms());
+            ctx.lanes.round_trips.record_received(
+                ctx.config.node,
+                node,
+                links,
+                round_trips::now_ms(),
+            );
         }
-        inbox.condition(node, dir, condition);
+        inbox.send_condition(node, dir, condition);
     };
     receive(first);
     loop {

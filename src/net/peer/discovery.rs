@@ -12,7 +12,7 @@ use crate::wire::members::is_address;
 /// Records an accepted caller, if it is a node.
 pub fn caller(ctx: &Ctx, hello: &Hello) {
     if let Some(peer) = &hello.peer {
-        note(ctx, peer.node, of_caller(hello, ctx.config.dir));
+        record_peer(ctx, peer.node, of_caller(hello, ctx.config.dir));
     }
 }
 
@@ -24,7 +24,7 @@ pub fn stranger(ctx: &Ctx, hello: &Hello) {
         && peer.expects == ctx.config.node
         && met.knows_other_dir
     {
-        note(ctx, peer.node, met);
+        record_peer(ctx, peer.node, met);
     }
 }
 
@@ -37,11 +37,11 @@ pub fn answer(ctx: &Ctx, to: NodeId, addr: &str, greeting: &Greeting) {
             ctx.verdicts.0.try_send(Verdict::Retired(reject.message.clone())).is_err();
     }
     if let Some(met) = of_answer(greeting, to, ctx.config.dir) {
-        note(ctx, to, Met { reached_at: Some(addr.to_owned()), ..met });
+        record_peer(ctx, to, Met { reached_at: Some(addr.to_owned()), ..met });
     }
 }
 
-fn note(ctx: &Ctx, who: NodeId, met: Met) {
+fn record_peer(ctx: &Ctx, who: NodeId, met: Met) {
     if met.knows_other_dir
         && !met.cluster.is_unknown()
         && ctx.shared.view.load().configuration.cluster.is_unknown()
@@ -64,7 +64,7 @@ pub fn of_caller(hello: &Hello, own: DirId) -> Met {
         level_max,
         addr,
         dialled,
-        ..met(hello.cluster, peer.map(|peer| peer.dir), hello.log, own)
+        ..peer_info(hello.cluster, peer.map(|peer| peer.dir), hello.log, own)
     }
 }
 
@@ -76,13 +76,15 @@ pub fn of_answer(greeting: &Greeting, expected: NodeId, own: DirId) -> Option<Me
     match greeting {
         Greeting::Welcome(welcome) => (welcome.node == expected).then(|| Met {
             level_max: Some(welcome.level_max),
-            ..met(welcome.cluster, Some(welcome.dir), welcome.log, own)
+            ..peer_info(welcome.cluster, Some(welcome.dir), welcome.log, own)
         }),
-        Greeting::Reject(reject) => reject.log.map(|log| met(log.cluster, None, Some(log), own)),
+        Greeting::Reject(reject) => {
+            reject.log.map(|log| peer_info(log.cluster, None, Some(log), own))
+        }
     }
 }
 
-fn met(cluster: ClusterId, dir: Option<DirId>, log: Option<Holding>, own: DirId) -> Met {
+fn peer_info(cluster: ClusterId, dir: Option<DirId>, log: Option<Holding>, own: DirId) -> Met {
     let log_or_none = log.unwrap_or_default();
     Met {
         dir,

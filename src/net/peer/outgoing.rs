@@ -70,7 +70,7 @@ struct LinkState {
     /// Bytes that the task has not finished writing. Zero means that the socket is idle.
     bytes: AtomicUsize,
     is_up: AtomicBool,
-    direct: Mutex<Direct>,
+    direct: Mutex<DirectSocket>,
 }
 
 /// The link's end of the queue.
@@ -85,20 +85,20 @@ enum Item {
     Message(PeerMessage),
     /// The remainder of a frame after a partial write by the Raft thread. This item is first in the
     /// queue, and is discarded when the current socket closes.
-    Rest(Bytes),
+    Remainder(Bytes),
 }
 
 /// The Raft thread's direct access to the socket of an established link.
 #[derive(Debug, Default)]
-struct Direct {
+struct DirectSocket {
     socket: Option<TcpStream>,
 }
 
-fn lock(direct: &Mutex<Direct>) -> MutexGuard<'_, Direct> {
+fn lock(direct: &Mutex<DirectSocket>) -> MutexGuard<'_, DirectSocket> {
     direct.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Direct {
+impl DirectSocket {
     /// Writes as much as possible without blocking, and returns the rest. Returns `None` if the
     /// message cannot be written directly.
     fn write(&mut self, message: &PeerMessage) -> Option<Bytes> {
@@ -136,16 +136,16 @@ impl PeerQueue {
         // frame.
         let mut direct = lock(&self.link.direct);
         if self.link.bytes.load(Ordering::Acquire) == 0
-            && weight(&message) <= DIRECT_BYTES_MAX
+            && estimated_bytes(&message) <= DIRECT_BYTES_MAX
             && let Some(rest) = direct.write(&message)
         {
-            return rest.is_empty() || self.push(Item::Rest(rest));
+            return rest.is_empty() || self.push(Item::Remainder(rest));
         }
         self.push(Item::Message(message))
     }
 
     fn push(&self, item: Item) -> bool {
-        let weight = item.weight();
+        let weight = item.estimated_bytes();
         let waiting = self.link.bytes.fetch_add(weight, Ordering::Relaxed);
         let fits = waiting == 0 || waiting + weight <= QUEUE_BYTES_MAX;
         let taken = fits && self.queue.try_send(item).is_ok();
@@ -161,21 +161,21 @@ impl PeerQueue {
     }
 }
 
-fn weight(message: &PeerMessage) -> usize {
+fn estimated_bytes(message: &PeerMessage) -> usize {
     let Message::AppendEntries { entries, .. } = &message.message else { return MESSAGE_BYTES };
     MESSAGE_BYTES + entries.iter().map(|entry| entry.weight()).sum::<usize>()
 }
 
 impl Item {
-    fn weight(&self) -> usize {
+    fn estimated_bytes(&self) -> usize {
         match self {
-            Self::Message(message) => weight(message),
-            Self::Rest(bytes) => bytes.len(),
+            Self::Message(message) => estimated_bytes(message),
+            Self::Remainder(bytes) => bytes.len(),
         }
     }
 }
 
-/// The items of one write. The items count as queued until [`Outbox::written`] is called.
+/// The items of one write. The items count as queued until [`Outbox::mark_written`] is called.
 #[derive(Debug)]
 struct Batch {
     items: Vec<Item>,
@@ -185,20 +185,20 @@ struct Batch {
 impl Outbox {
     /// Waits for an item, then takes as many items as fit in one write. Returns `None` once the
     /// node is gone.
-    async fn batch(&self) -> Option<Batch> {
+    async fn next_batch(&self) -> Option<Batch> {
         let first = self.queue.recv().await.ok()?;
-        let mut bytes = first.weight();
+        let mut bytes = first.estimated_bytes();
         let mut items = vec![first];
         while items.len() < BATCH_MESSAGES_MAX && bytes < BATCH_BYTES_MAX {
             let Ok(next) = self.queue.try_recv() else { break };
-            bytes += next.weight();
+            bytes += next.estimated_bytes();
             items.push(next);
         }
         Some(Batch { items, bytes })
     }
 
     /// Stops counting a batch as queued. Called after the write finishes or the link closes.
-    fn written(&self, bytes: usize) {
+    fn mark_written(&self, bytes: usize) {
         self.link.bytes.fetch_sub(bytes, Ordering::Release);
     }
 
@@ -218,16 +218,16 @@ impl Outbox {
 
     fn clear(&self) {
         while let Ok(item) = self.queue.try_recv() {
-            self.written(item.weight());
+            self.mark_written(item.estimated_bytes());
         }
     }
 }
 
 /// Exponential backoff with jitter.
 #[derive(Debug)]
-struct Pause(Duration);
+struct Backoff(Duration);
 
-impl Pause {
+impl Backoff {
     fn next(&mut self) -> Duration {
         let most = self.0;
         self.0 = (most * 2).min(PAUSE_MAX);
@@ -237,7 +237,7 @@ impl Pause {
 
 /// Maintains the link to a peer until its queue is dropped. Names are resolved on each dial.
 pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: Outbox) {
-    let mut pause = Pause(PAUSE_MIN);
+    let mut pause = Backoff(PAUSE_MIN);
     let (mut last_error, mut is_second_pass) = (String::new(), false);
     'link: while !outbox.queue.is_closed() {
         let addrs = target.addrs();
@@ -263,10 +263,10 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                         );
                     }
                     last_error.clear();
-                    pause = Pause(PAUSE_MIN);
+                    pause = Backoff(PAUSE_MIN);
                     outbox.open(socket);
-                    ctx.shared.inbox.note_new_link();
-                    let ended = use_link(&ctx, to, frames, &outbox, version).await;
+                    ctx.shared.inbox.mark_new_link();
+                    let ended = run_link(&ctx, to, frames, &outbox, version).await;
                     target.lose();
                     log::info!("the link to node {to} ended: {ended}");
                     break;
@@ -276,7 +276,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                 }
                 Err(error) => {
                     if matches!(error, CallError::Refused(_)) {
-                        pause = Pause(PAUSE_MAX);
+                        pause = Backoff(PAUSE_MAX);
                     }
                     log_if_changed(&mut last_error, to, addr, &error);
                 }
@@ -287,7 +287,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
 }
 
 async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Called, CallError> {
-    let (called, level_max) = connection::call_raft(ctx, to, addr).await?;
+    let (called, level_max) = connection::connect_raft_link(ctx, to, addr).await?;
     target.set_level_max(level_max);
     if target.reach(addr, called.dir) {
         return Ok(called);
@@ -317,7 +317,7 @@ fn log_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallE
 }
 
 /// Sends queued messages until the link breaks, and returns the cause.
-async fn use_link(
+async fn run_link(
     ctx: &Ctx,
     to: NodeId,
     mut frames: Frames,
@@ -329,7 +329,7 @@ async fn use_link(
     let stream = frames.get_ref().get_ref().clone();
     let distrusted = async {
         match ctx.shared.tls.as_ref().zip(version) {
-            Some((tls, version)) => tls.distrusted(&stream, version).await,
+            Some((tls, version)) => tls.wait_until_distrusted(&stream, version).await,
             None => std::future::pending().await,
         }
     };
@@ -337,11 +337,13 @@ async fn use_link(
     let ended = loop {
         let sent = futures::select_biased! {
             why = distrusted => Err(why),
-            result = connection::next_on_link(&mut frames).fuse() => Err(unexpected(result)),
-            batch = outbox.batch().fuse() => match batch {
+            result = connection::next_link_frame(&mut frames).fuse() => {
+                Err(unexpected_frame_error(result))
+            }
+            batch = outbox.next_batch().fuse() => match batch {
                 Some(Batch { items, bytes }) => {
                     let sent = send(ctx, &mut frames, items).await;
-                    outbox.written(bytes);
+                    outbox.mark_written(bytes);
                     sent
                 }
                 None => Err(io::Error::other("the peer moved or left, or this node is stopping")),
@@ -361,7 +363,7 @@ async fn use_link(
 }
 
 /// A peer sends nothing here after its welcome. It responds on its own outgoing link.
-fn unexpected(result: Result<crate::wire::frame::Frame, FrameError>) -> io::Error {
+fn unexpected_frame_error(result: Result<crate::wire::frame::Frame, FrameError>) -> io::Error {
     match result {
         Ok(_) => io::Error::new(ErrorKind::InvalidData, "unexpected frame on an outgoing link"),
         Err(error) => connection::io_error(error),
@@ -381,7 +383,7 @@ async fn send(ctx: &Ctx, frames: &mut Frames, items: Vec<Item>) -> io::Result<()
                     log::error!("message not sent: {error}");
                 }
             }
-            Item::Rest(bytes) => frames.write_buffer_mut().extend_from_slice(&bytes),
+            Item::Remainder(bytes) => frames.write_buffer_mut().extend_from_slice(&bytes),
         }
     }
     connection::write(frames, [], patience).await
@@ -476,11 +478,11 @@ mod tests {
         assert!(queue.send(append(DIRECT_BYTES_MAX)));
         assert!(queue.send(append(11)), "behind what waits");
         assert_eq!(outbox.queue.len(), 2);
-        let batch = task::block_on(outbox.batch()).unwrap();
+        let batch = task::block_on(outbox.next_batch()).unwrap();
         assert!(queue.send(append(12)), "and behind what is being written");
         assert_eq!((batch.items.len(), outbox.queue.len()), (2, 1));
-        outbox.written(batch.bytes);
-        outbox.written(task::block_on(outbox.batch()).unwrap().bytes);
+        outbox.mark_written(batch.bytes);
+        outbox.mark_written(task::block_on(outbox.next_batch()).unwrap().bytes);
         assert!(queue.send(append(13)));
         assert_eq!(
             read_message(&mut far, &mut BytesMut::new()),
@@ -510,9 +512,9 @@ mod tests {
             assert_eq!(read_message(&mut far, &mut received), append(7));
         });
         task.set_nonblocking(false).unwrap();
-        for item in task::block_on(outbox.batch()).unwrap().items {
+        for item in task::block_on(outbox.next_batch()).unwrap().items {
             match item {
-                Item::Rest(bytes) => task.write_all(&bytes).unwrap(),
+                Item::Remainder(bytes) => task.write_all(&bytes).unwrap(),
                 Item::Message(message) => {
                     let mut out = BytesMut::new();
                     FrameCodec::new(BODY_BYTES_MAX).encode(message.to_frame(), &mut out).unwrap();
@@ -558,7 +560,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_a_second_and_differ() {
-        let mut pause = Pause(PAUSE_MIN);
+        let mut pause = Backoff(PAUSE_MIN);
         let pauses: Vec<Duration> = (0..20).map(|_| pause.next()).collect();
         assert!(pauses.iter().all(|pause| *pause >= PAUSE_MIN / 2 && *pause <= PAUSE_MAX));
         assert!(pauses.last().is_some_and(|pause| *pause >= PAUSE_MAX / 2));

@@ -37,7 +37,13 @@ impl RoundTrips {
     }
 
     /// Records what the node `own` has received from the node `from`.
-    pub(in crate::net) fn receive(&self, own: NodeId, from: NodeId, links: &Links, now_ms: u64) {
+    pub(in crate::net) fn record_received(
+        &self,
+        own: NodeId,
+        from: NodeId,
+        links: &Links,
+        now_ms: u64,
+    ) {
         let Some(sent_ms) = links.sent_ms else { return };
         let mut peers = self.peers();
         let peer = peers.entry(from).or_default();
@@ -79,9 +85,9 @@ mod tests {
             let (now_ms, offset_ms) = (second * 1000, 777_000);
             let sent = report(&one, now_ms);
             assert_eq!(sent.round_trips_ms, [], "too few measurements");
-            two.receive(NodeId(2), NodeId(1), &sent, offset_ms + now_ms + 60);
+            two.record_received(NodeId(2), NodeId(1), &sent, offset_ms + now_ms + 60);
             let returned = report(&two, offset_ms + now_ms + 500);
-            one.receive(NodeId(1), NodeId(2), &returned, now_ms + 500 + back_ms);
+            one.record_received(NodeId(1), NodeId(2), &returned, now_ms + 500 + back_ms);
         }
         assert_eq!(report(&one, 5000).round_trips_ms, [(NodeId(2), 135)]);
         assert_eq!(report(&one, 9000).round_trips_ms, [], "the peer is silent");

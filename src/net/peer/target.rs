@@ -20,7 +20,7 @@ pub struct Target(Mutex<State>);
 #[derive(Debug)]
 struct State {
     wanted: Wanted,
-    reached: Option<(String, DirId)>,
+    connected: Option<(String, DirId)>,
     /// The highest level that the connected node supports.
     level_max: Level,
 }
@@ -28,7 +28,7 @@ struct State {
 impl Target {
     #[must_use]
     pub fn new(wanted: Wanted) -> Self {
-        Self(Mutex::new(State { wanted, reached: None, level_max: Level::FIRST }))
+        Self(Mutex::new(State { wanted, connected: None, level_max: Level::FIRST }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -44,7 +44,7 @@ impl Target {
     #[must_use]
     pub fn addr(&self) -> Option<String> {
         let state = self.state();
-        state.reached.as_ref().map(|(addr, _)| addr).or(state.wanted.addrs.first()).cloned()
+        state.connected.as_ref().map(|(addr, _)| addr).or(state.wanted.addrs.first()).cloned()
     }
 
     /// Records the node that responded, and returns whether it is the expected one.
@@ -52,7 +52,7 @@ impl Target {
     pub fn reach(&self, addr: &str, dir: DirId) -> bool {
         let mut state = self.state();
         let is_wanted = state.wanted.dir.is_none_or(|wanted| wanted == dir);
-        state.reached = is_wanted.then(|| (addr.to_owned(), dir));
+        state.connected = is_wanted.then(|| (addr.to_owned(), dir));
         is_wanted
     }
 
@@ -63,12 +63,12 @@ impl Target {
     /// Returns the connected node's address and directory, if it accepts a control link.
     pub(in crate::net) fn control_peer(&self) -> Option<(String, DirId)> {
         let state = self.state();
-        state.reached.clone().filter(|_| state.level_max >= Level::RESILIENCE)
+        state.connected.clone().filter(|_| state.level_max >= Level::RESILIENCE)
     }
 
     /// Records that the connection has closed.
     pub fn lose(&self) {
-        self.state().reached = None;
+        self.state().connected = None;
     }
 
     /// Changes the destination. Returns `false` if the link must be replaced. A link is replaced if
@@ -82,7 +82,7 @@ impl Target {
             wanted.dir.is_none_or(|wanted| wanted == *dir)
                 && (first == former.addrs.first() || first == Some(addr))
         };
-        former == *wanted || state.reached.as_ref().is_some_and(fits)
+        former == *wanted || state.connected.as_ref().is_some_and(fits)
     }
 }
 
@@ -90,7 +90,7 @@ impl Target {
 mod tests {
     use super::*;
 
-    fn wanted(addrs: &[&str], dir: Option<u8>) -> Wanted {
+    fn wanted_peer(addrs: &[&str], dir: Option<u8>) -> Wanted {
         let addrs = addrs.iter().map(ToString::to_string).collect();
         Wanted { addrs, dir: dir.map(|byte| DirId([byte; 16])) }
     }
@@ -98,17 +98,17 @@ mod tests {
     #[test]
     fn a_link_stays_only_while_it_leads_to_the_directory_and_place_that_are_wanted() {
         let linked = || {
-            let target = Target::new(wanted(&["old:1", "new:1"], None));
+            let target = Target::new(wanted_peer(&["old:1", "new:1"], None));
             assert!(target.reach("new:1", DirId([1; 16])));
             target
         };
         assert!(
-            linked().change(&wanted(&["old:1", "new:1"], Some(1))),
+            linked().change(&wanted_peer(&["old:1", "new:1"], Some(1))),
             "its directory is recorded"
         );
-        assert!(linked().change(&wanted(&["new:1"], None)), "its move is recorded");
-        assert!(!linked().change(&wanted(&["new:1"], Some(2))), "it is replaced");
-        assert!(!linked().change(&wanted(&["newer:1", "new:1"], None)), "it has moved again");
-        assert!(!Target::new(wanted(&["old:1"], Some(2))).reach("old:1", DirId([1; 16])));
+        assert!(linked().change(&wanted_peer(&["new:1"], None)), "its move is recorded");
+        assert!(!linked().change(&wanted_peer(&["new:1"], Some(2))), "it is replaced");
+        assert!(!linked().change(&wanted_peer(&["newer:1", "new:1"], None)), "it has moved again");
+        assert!(!Target::new(wanted_peer(&["old:1"], Some(2))).reach("old:1", DirId([1; 16])));
     }
 }

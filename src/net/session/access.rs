@@ -12,7 +12,7 @@ pub(super) struct Authorized {
     /// The credential that the leader checks again.
     pub(super) credential: Option<TokenId>,
     /// True if the caller sent the request directly. A forwarded request cannot be relayed again.
-    pub(super) is_own: bool,
+    pub(super) is_direct: bool,
 }
 
 pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Refusal> {
@@ -34,22 +34,22 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
         return Err(Refusal::failed_precondition(text));
     }
     if matches!(request, Request::SubmitJob(_)) {
-        return Ok(Authorized { request, credential, is_own: true });
+        return Ok(Authorized { request, credential, is_direct: true });
     }
-    let request = rights::attributed(pass, request);
+    let request = rights::with_caller(pass, request);
     let Request::By { by, request } = request else {
-        return Ok(Authorized { request, credential, is_own: true });
+        return Ok(Authorized { request, credential, is_direct: true });
     };
-    let is_own = by.token == credential;
+    let is_direct = by.token == credential;
     // A forwarded submit can share a log entry with other submits, as a direct submit does.
     let is_node = |id: TokenId| id.node().is_some();
     if matches!(*request, Request::SubmitJob(_))
         && credential.is_none_or(is_node)
         && !by.token.is_some_and(is_node)
     {
-        return Ok(Authorized { request: *request, credential: by.token, is_own });
+        return Ok(Authorized { request: *request, credential: by.token, is_direct });
     }
-    Ok(Authorized { request: Request::By { by, request }, credential, is_own })
+    Ok(Authorized { request: Request::By { by, request }, credential, is_direct })
 }
 
 /// Returns whether a response only reports the outcome of a write, and reveals no stored data.

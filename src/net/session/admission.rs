@@ -45,7 +45,7 @@ pub fn admit(request: &Request, view: &View) -> Result<(), Refusal> {
     if view.stopping && request.call().begins_work() {
         return Err(stopping());
     }
-    fault(request).map_or(Ok(()), |fault| Err(Refusal::invalid(fault)))
+    validation_error(request).map_or(Ok(()), |fault| Err(Refusal::invalid(fault)))
 }
 
 /// Counts the request as pending if it is a proposal. Worker reports and control requests have
@@ -79,7 +79,7 @@ fn check_leader(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {
 /// Validates a single submitted job. Jobs in a batch are validated later, when the entry is
 /// applied, so that each job gets its own result. All other limits were checked when the frame was
 /// decoded.
-fn fault(request: &Request) -> Option<String> {
+fn validation_error(request: &Request) -> Option<String> {
     if let Request::SubmitJob(job) = request.plain() { job.fault() } else { None }
 }
 
@@ -112,17 +112,21 @@ mod tests {
         NewJob { id: JobId::default(), queue: QueueName::default(), body, options: None }
     }
 
-    fn code(request: Request, view: &View) -> Option<Code> {
+    fn rejection_code(request: Request, view: &View) -> Option<Code> {
         admit(&request, view).err().map(|refusal| refusal.code)
     }
 
     #[test]
     fn submit_goes_to_the_leader_only() {
         let submit = || Request::SubmitJob(job(&["true"]));
-        assert_eq!(code(submit(), &view(true, Some(1))), None);
-        assert_eq!(code(submit(), &view(false, Some(2))), Some(Code::NotLeader));
-        assert_eq!(code(submit(), &view(false, None)), Some(Code::Unavailable));
-        assert_eq!(code(submit(), &view(false, Some(1))), Some(Code::Unavailable), "taking office");
+        assert_eq!(rejection_code(submit(), &view(true, Some(1))), None);
+        assert_eq!(rejection_code(submit(), &view(false, Some(2))), Some(Code::NotLeader));
+        assert_eq!(rejection_code(submit(), &view(false, None)), Some(Code::Unavailable));
+        assert_eq!(
+            rejection_code(submit(), &view(false, Some(1))),
+            Some(Code::Unavailable),
+            "taking office"
+        );
     }
 
     #[test]
@@ -130,32 +134,35 @@ mod tests {
         let request = Request::SubmitJob(job(&[]));
         let no = admit(&request, &view(false, Some(2))).expect_err("a follower");
         assert_eq!((no.code, no.leader.map(|hint| hint.id)), (Code::NotLeader, Some(NodeId(2))));
-        assert_eq!(code(request, &view(true, Some(1))), Some(Code::InvalidArgument));
+        assert_eq!(rejection_code(request, &view(true, Some(1))), Some(Code::InvalidArgument));
     }
 
     #[test]
     fn reads_pass_anywhere_a_leader_is_known() {
         let read = || Request::GetJob { id: JobId::default() };
-        assert_eq!(code(read(), &view(false, Some(2))), None);
-        assert_eq!(code(read(), &view(true, Some(1))), None);
-        assert_eq!(code(read(), &view(false, None)), Some(Code::Unavailable));
+        assert_eq!(rejection_code(read(), &view(false, Some(2))), None);
+        assert_eq!(rejection_code(read(), &view(true, Some(1))), None);
+        assert_eq!(rejection_code(read(), &view(false, None)), Some(Code::Unavailable));
     }
 
     #[test]
     fn cluster_status_is_the_leaders_unless_asked_for_the_nodes_own() {
         let ask = |local| Request::GetClusterStatus { local };
-        assert_eq!(code(ask(false), &view(false, Some(2))), Some(Code::NotLeader));
-        assert_eq!(code(ask(false), &view(false, None)), Some(Code::Unavailable));
-        assert_eq!(code(ask(true), &view(false, Some(2))), None);
-        assert_eq!(code(ask(true), &view(false, None)), None);
+        assert_eq!(rejection_code(ask(false), &view(false, Some(2))), Some(Code::NotLeader));
+        assert_eq!(rejection_code(ask(false), &view(false, None)), Some(Code::Unavailable));
+        assert_eq!(rejection_code(ask(true), &view(false, Some(2))), None);
+        assert_eq!(rejection_code(ask(true), &view(false, None)), None);
     }
 
     #[test]
     fn stopping_node_begins_nothing_and_ends_what_it_can() {
         let mut view = view(true, Some(1));
         view.stopping = true;
-        assert_eq!(code(Request::SubmitJob(job(&["true"])), &view), Some(Code::Unavailable));
-        assert_eq!(code(Request::CancelJobs { ids: Vec::new() }, &view), None);
-        assert_eq!(code(Request::ListWorkers, &view), None);
+        assert_eq!(
+            rejection_code(Request::SubmitJob(job(&["true"])), &view),
+            Some(Code::Unavailable)
+        );
+        assert_eq!(rejection_code(Request::CancelJobs { ids: Vec::new() }, &view), None);
+        assert_eq!(rejection_code(Request::ListWorkers, &view), None);
     }
 }

@@ -16,7 +16,7 @@ pub(super) const SMALL_BYTES: usize = 64 << 10;
 
 /// Reserves a request's memory. Reports and other requests must succeed even when submits are
 /// rejected, so small ones are not counted, and large ones may use the budget twice.
-pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Result<Hold, Refusal> {
+pub(super) fn reserve_memory(ctx: &Ctx, request: &Request, bytes: usize) -> Result<Hold, Refusal> {
     let budget = &ctx.bytes_in_flight;
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs or large answers")]
     let submitted = match request.plain() {
@@ -31,7 +31,7 @@ pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Result<Hold, R
         }
         _ => {
             let counted = if bytes > SMALL_BYTES { bytes } else { 0 };
-            let hold = budget.hold_below(counted, 2 * budget.bytes_max());
+            let hold = budget.reserve_below(counted, 2 * budget.bytes_max());
             return hold.ok_or_else(|| full("too many large requests are pending on this node"));
         }
     };
@@ -51,7 +51,7 @@ fn reads_output(request: &Request) -> bool {
     )
 }
 
-pub(super) fn jobs_in(request: &Request) -> u64 {
+pub(super) fn job_count(request: &Request) -> u64 {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs")]
     match request.plain() {
         Request::SubmitJob(_) => 1,
@@ -63,7 +63,7 @@ pub(super) fn jobs_in(request: &Request) -> u64 {
 }
 
 /// Estimates the memory of a response. Data shared with the queue is not counted.
-pub(super) fn memory_of_answer(request: &Request) -> usize {
+pub(super) fn response_bytes_estimate(request: &Request) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
     let items = match request.plain() {
         Request::ListJobs(filter) | Request::ListJobsBySubmission(filter) => {
@@ -85,6 +85,6 @@ pub(super) fn memory_of_answer(request: &Request) -> usize {
 }
 
 /// Returns how long the request asks to wait.
-pub(super) fn wait(request: &Request) -> Duration {
+pub(super) fn requested_wait(request: &Request) -> Duration {
     Duration::from_millis(request.wait_ms().unwrap_or_default())
 }

@@ -41,7 +41,7 @@ struct State {
     /// The session is writing, or must finish a partial write.
     is_busy: bool,
     /// The unwritten rest of a direct write.
-    rest: Bytes,
+    remainder: Bytes,
     /// Wakes the session.
     waker: Option<Waker>,
 }
@@ -98,23 +98,23 @@ impl Direct {
     /// Otherwise, the next partial write will wake the session.
     pub fn poll_rest(&self, cx: &Context<'_>) -> bool {
         let mut state = self.state();
-        if state.rest.is_empty()
+        if state.remainder.is_empty()
             && !state.waker.as_ref().is_some_and(|old| old.will_wake(cx.waker()))
         {
             state.waker = Some(cx.waker().clone());
         }
-        !state.rest.is_empty()
+        !state.remainder.is_empty()
     }
 
     /// Gives the socket to the session. Returns the remainder of any partial write, which the
     /// session must send first. Returns `None` if there is nothing to write.
     pub fn begin_write(&self, has_more: bool) -> Option<Bytes> {
         let mut state = self.state();
-        if !has_more && state.rest.is_empty() {
+        if !has_more && state.remainder.is_empty() {
             return None;
         }
         state.is_busy = true;
-        Some(std::mem::take(&mut state.rest))
+        Some(std::mem::take(&mut state.remainder))
     }
 
     /// Gives the socket back to the Raft thread after the session has flushed its writes.
@@ -174,7 +174,7 @@ impl State {
         match connection::write_now(SockRef::from(socket), out) {
             Ok(rest) if rest.is_empty() => {}
             Ok(rest) => {
-                self.rest = rest;
+                self.remainder = rest;
                 self.is_busy = true;
                 if let Some(waker) = self.waker.take() {
                     waker.wake();

@@ -16,7 +16,7 @@ use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::output::ReadOutput;
 
 /// Sends a request to the leader on behalf of `pass`.
-pub(in crate::net) fn to_leader(
+pub(in crate::net) fn forward_to_leader(
     ctx: &Ctx,
     pass: &Arc<Pass>,
     mut request: Request,
@@ -60,7 +60,7 @@ impl Forwarder {
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
             tasks::spawn(requests.for_each_concurrent(None, move |(request, to, epoch)| {
                 let forwarded = match epoch.check() {
-                    Ok(()) => to_leader(&ctx, &pass, request),
+                    Ok(()) => forward_to_leader(&ctx, &pass, request),
                     Err(refusal) => ready(Reply::Refused(refusal)).boxed(),
                 };
                 forwarded.map(|reply| to.answer(reply.into()))

@@ -14,39 +14,34 @@ pub const IN_FLIGHT_MAX: usize = hello::IN_FLIGHT_MAX as usize;
 /// late response therefore cannot match a newer request.
 ///
 /// - Every request ends exactly once, with either a response or a timeout.
-/// - `open` and `deadlines` hold the same requests.
+/// - `pending` and `deadlines` hold the same requests.
 #[derive(Debug, Default)]
 pub struct InFlight {
     next: u32,
-    open: BTreeMap<u32, Flight>,
+    pending: BTreeMap<u32, PendingRequest>,
     deadlines: BTreeSet<(Ticks, u32)>,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct PendingRequest {
     corr: u32,
     deadline: Ticks,
     /// The request is a write, so its outcome is unknown after a timeout.
-    is_change: bool,
+    is_write: bool,
     /// Its memory reservation.
-    _hold: Hold,
+    _reservation: Hold,
 }
 
 impl InFlight {
     /// Registers a request and returns its internal number, or `None` if too many are in flight.
-    pub fn begin(
-        &mut self,
-        corr: u32,
-        is_change: bool,
-        deadline: Ticks,
-        hold: Hold,
-    ) -> Option<u32> {
-        if self.open.len() >= IN_FLIGHT_MAX {
+    pub fn begin(&mut self, corr: u32, is_write: bool, deadline: Ticks, hold: Hold) -> Option<u32> {
+        if self.pending.len() >= IN_FLIGHT_MAX {
             return None;
         }
         let number = self.next;
         self.next = self.next.wrapping_add(1);
-        self.open.insert(number, Flight { corr, deadline, is_change, _hold: hold });
+        self.pending
+            .insert(number, PendingRequest { corr, deadline, is_write, _reservation: hold });
         self.deadlines.insert((deadline, number));
         Some(number)
     }
@@ -57,15 +52,15 @@ impl InFlight {
         self.remove(number).map(|flight| flight.corr)
     }
 
-    fn remove(&mut self, number: u32) -> Option<Flight> {
-        let flight = self.open.remove(&number)?;
+    fn remove(&mut self, number: u32) -> Option<PendingRequest> {
+        let flight = self.pending.remove(&number)?;
         self.deadlines.remove(&(flight.deadline, number));
         Some(flight)
     }
 
     #[must_use]
     pub fn has(&self, number: u32) -> bool {
-        self.open.contains_key(&number)
+        self.pending.contains_key(&number)
     }
 
     /// Removes one expired request. Returns its correlation id and a flag that is true for a write.
@@ -74,7 +69,7 @@ impl InFlight {
         if deadline > now {
             return None;
         }
-        self.remove(number).map(|flight| (flight.corr, flight.is_change))
+        self.remove(number).map(|flight| (flight.corr, flight.is_write))
     }
 
     /// Returns the earliest deadline.
@@ -85,12 +80,12 @@ impl InFlight {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.open.is_empty()
+        self.pending.is_empty()
     }
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.open.len()
+        self.pending.len()
     }
 }
 

@@ -38,12 +38,12 @@ pub(super) async fn serve(
             let read_in = arrivals.begin_read(cx);
             let next = connection::poll_next(&mut frames, cx);
             if next.is_pending() && frames.read_buffer().is_empty() {
-                arrivals.found_empty(read_in);
+                arrivals.mark_empty(read_in);
             }
             next
         });
         let Ok(Some(frame)) = next.await else { return };
-        let epoch = arrivals.received();
+        let epoch = arrivals.input_epoch();
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
         let reply = match (Request::decode(&frame), epoch.check()) {
@@ -71,7 +71,7 @@ pub(super) async fn respond(
         Request::Ping => return Ok(Reply::Pong),
         request if request.written_attempt() == Some((attempt.job, attempt.fence)) => {
             let pass = Arc::new(Pass::full(""));
-            return Ok(forward::to_leader(ctx, &pass, request.clone()).await);
+            return Ok(forward::forward_to_leader(ctx, &pass, request.clone()).await);
         }
         Request::ReadInputs(read) if read.id == attempt.job => {
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
@@ -83,7 +83,7 @@ pub(super) async fn respond(
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
             return replica_queries::reply(ctx, read, Duration::ZERO).await;
         }
-        Request::ReadOutput(read) => return output(ctx, attempt, read.clone()).await,
+        Request::ReadOutput(read) => return read_output(ctx, attempt, read.clone()).await,
         &Request::ReadFullOutput { id, fence, from, .. } => {
             login::check_readable(ctx, attempt, vec![id]).await?;
             let pass = Arc::new(Pass::full(""));
@@ -96,7 +96,7 @@ pub(super) async fn respond(
         )
         .then(|| request.jobs()),
     };
-    login::check_readable(ctx, attempt, ids.ok_or_else(login::beyond_job_token)?).await?;
+    login::check_readable(ctx, attempt, ids.ok_or_else(login::job_token_scope_error)?).await?;
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
     redact(&mut reply, attempt.job);
@@ -114,7 +114,7 @@ pub(crate) async fn read_elements(
         machine.job(read.id).is_some_and(|job| job.is_array())
     });
     if !is_array.await? {
-        return Err(login::beyond_job_token());
+        return Err(login::job_token_scope_error());
     }
     let read = Request::ReadInputs(ReadInputs { fence: None, ..read });
     let reply = replica_queries::reply(ctx, read, Duration::ZERO).await?;
@@ -130,7 +130,11 @@ pub(crate) async fn read_elements(
     }
 }
 
-async fn output(ctx: &Arc<Ctx>, attempt: AttemptId, read: ReadOutput) -> Result<Reply, Refusal> {
+async fn read_output(
+    ctx: &Arc<Ctx>,
+    attempt: AttemptId,
+    read: ReadOutput,
+) -> Result<Reply, Refusal> {
     let id = read.id;
     login::check_readable(ctx, attempt, vec![id]).await?;
     let reply = job_output::read(Arc::clone(ctx), Arc::new(Pass::full("")), read).await;
@@ -156,7 +160,7 @@ fn redact(reply: &mut Reply, own: JobId) {
         Reply::Job(job) => redact_job(job),
         Reply::JobRecord(record) if record.job.id != own => {
             redact_job(&mut record.job);
-            **record = JobRecord::bare(record.job.clone());
+            **record = JobRecord::from_view(record.job.clone());
         }
         Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(redact_job),
         Reply::ReadAt { reply, .. } => redact(reply, own),
@@ -180,7 +184,7 @@ mod tests {
             .apply(Index(1), &Stamped { now: Millis(1), command: Command::SubmitJob(vec![job]) });
         let whole = machine.job_record(id).unwrap();
         assert!(whole.usage.is_some() && whole.job.body.is_some());
-        let reduced = JobRecord::bare(JobView { body: None, ..whole.job.clone() });
+        let reduced = JobRecord::from_view(JobView { body: None, ..whole.job.clone() });
         let reply = |record: &JobRecord| Reply::JobRecord(Box::new(record.clone()));
         for (own, expected) in [(id, &whole), (JobId([2; 16]), &reduced)] {
             let mut shown = reply(&whole);

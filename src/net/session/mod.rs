@@ -36,7 +36,7 @@ use crate::net::inbox::{
 use crate::net::job_output;
 use crate::net::old_clients;
 use crate::net::session::access::{Authorized, authorize, is_confirmation};
-use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
+use crate::net::session::cost::{job_count, requested_wait, response_bytes_estimate};
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
 use crate::net::shared::{Ctx, Hold, ticks_in};
@@ -62,19 +62,19 @@ const TURNS_PER_YIELD: u32 = 32;
 const BYTES_PER_TURN: usize = 1 << 20;
 
 /// Maximum responses collected before a write.
-const ANSWERS_PER_TURN: usize = 512;
+const RESPONSES_PER_TURN: usize = 512;
 
 /// A turn stops collecting responses once it has this many bytes. Queued responses are cheap until
 /// they are encoded, so this bounds the memory used by a client that does not read.
-const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
+const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
 
 /// Limits reads of queue images: a connection can have at most this many unsent responses from
-/// them. Each response may list a thousand jobs. Further requests wait in `questions`.
+/// them. Each response may list a thousand jobs. Further requests wait in `queued_reads`.
 const IMAGE_READS_MAX: usize = 8;
 
 /// New image reads wait while a connection's unsent responses use this much memory. This limits the
 /// payloads that are loaded for a stalled client.
-const READ_BYTES_AT_ONCE: usize = 2 << 20;
+const UNSENT_READ_BYTES_MAX: usize = 2 << 20;
 
 /// A list smaller than this does not count towards the memory limit.
 const LIST_FREE_BYTES: usize = 64 << 10;
@@ -83,7 +83,7 @@ const LIST_FREE_BYTES: usize = 64 << 10;
 /// flight, and half is for requests that timed out. The session rejects further requests, so the
 /// response channel is bounded. The channel allocates on demand, so idle sessions cost almost
 /// nothing.
-const ANSWERS_MAX: usize = 2 * IN_FLIGHT_MAX;
+const RESPONSES_MAX: usize = 2 * IN_FLIGHT_MAX;
 
 /// Serves a client until the node stops or the client disconnects. The session also ends if the
 /// client violates the protocol, reads too slowly or loses access. A client that only closes its
@@ -95,24 +95,24 @@ pub async fn serve(
     pass: Arc<Pass>,
     ended: Option<BoxFuture<'static, ()>>,
 ) {
-    serve_since(ctx, frames, Epoch::current(), guest, pass, ended).await;
+    serve_from_epoch(ctx, frames, Epoch::current(), guest, pass, ended).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
-pub(super) async fn serve_since(
+pub(super) async fn serve_from_epoch(
     ctx: Arc<Ctx>,
     frames: Frames,
     since: Epoch,
     guest: &Guest,
     pass: Arc<Pass>,
-    ended: Option<BoxFuture<'static, ()>>,
+    revoked: Option<BoxFuture<'static, ()>>,
 ) {
-    let arrivals = Arrivals::since(since);
-    if let Some(attempt) = AttemptId::of(&pass) {
+    let arrivals = Arrivals::from_epoch(since);
+    if let Some(attempt) = AttemptId::from_pass(&pass) {
         return job::serve(&ctx, frames, arrivals, attempt).await;
     }
     ctx.metrics().sessions_open.raise();
-    let (sender, answers) = channel::unbounded();
+    let (sender, responses) = channel::unbounded();
     let socket = frames.get_ref().get_ref().plain().cloned();
     let direct = Arc::new(Direct::new(socket, Arc::clone(&ctx.shared.metrics)));
     if pass.is_bound() {
@@ -127,13 +127,13 @@ pub(super) async fn serve_since(
         direct: Arc::clone(&direct),
         submits: Submits::default(),
         frames_left: 0,
-        has_asked: false,
-        is_old_client: old_clients::is_old(&guest.agent),
+        has_sent_to_raft: false,
+        is_old_client: old_clients::is_old_client(&guest.agent),
         is_old_cli: old_clients::is_old_cli(&guest.agent),
-        questions: VecDeque::new(),
-        reading: BTreeMap::new(),
+        queued_reads: VecDeque::new(),
+        running_reads: BTreeMap::new(),
         out: Vec::new(),
-        out_holds: Vec::new(),
+        out_reservations: Vec::new(),
         back,
         ctx: Arc::clone(&ctx),
     };
@@ -141,9 +141,9 @@ pub(super) async fn serve_since(
         frames,
         arrivals,
         direct,
-        answers,
-        draining: Box::pin(drained(ctx.stop.draining())),
-        ended,
+        responses,
+        draining: Box::pin(wait_for_drain(ctx.stop.draining())),
+        revoked,
         nodes: membership_updates::NodesWatch::new(&ctx),
         timer: None,
         end: None,
@@ -155,13 +155,13 @@ pub(super) async fn serve_since(
     ctx.metrics().sessions_open.lower();
 }
 
-async fn drained(draining: Receiver<()>) {
+async fn wait_for_drain(draining: Receiver<()>) {
     while draining.recv().await.is_ok() {}
 }
 
 /// Why no more frames are read.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// The client closed its side, or the node is stopping.
     Closed,
     /// A frame was invalid, or the connection broke.
@@ -178,7 +178,7 @@ struct Turn {
     frames: Vec<Frame>,
     /// The epoch of the first frame, which is the oldest.
     epoch: Option<Epoch>,
-    answers: Vec<(u32, Answer)>,
+    responses: Vec<(u32, Answer)>,
     nodes: Option<Frame>,
     /// A per-turn limit was reached, so more input may be ready.
     is_full: bool,
@@ -189,14 +189,14 @@ struct Reader {
     frames: Frames,
     arrivals: Arrivals,
     direct: Arc<Direct>,
-    answers: Receiver<(u32, Answer)>,
+    responses: Receiver<(u32, Answer)>,
     draining: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Completes when the client's credential expires or is revoked.
-    ended: Option<BoxFuture<'static, ()>>,
+    revoked: Option<BoxFuture<'static, ()>>,
     nodes: membership_updates::NodesWatch,
     timer: Option<Timer>,
     /// Once set, no more frames are read.
-    end: Option<End>,
+    end: Option<CloseReason>,
     /// Interval between checks for an incomplete frame.
     frame_check: Duration,
 }
@@ -210,7 +210,7 @@ struct Timer {
 
 impl Reader {
     /// Waits for input, and collects as much as one turn allows.
-    async fn turn(&mut self) -> Turn {
+    async fn next_turn(&mut self) -> Turn {
         let mut turn = Turn::default();
         poll_fn(|cx| self.poll(cx, &mut turn)).await;
         turn
@@ -218,31 +218,32 @@ impl Reader {
 
     fn poll(&mut self, cx: &mut Context<'_>, turn: &mut Turn) -> Poll<()> {
         let mut bytes = 0;
-        while turn.answers.len() < ANSWERS_PER_TURN && bytes < ANSWER_BYTES_PER_TURN {
-            let Poll::Ready(Some(answer)) = self.answers.poll_next_unpin(cx) else { break };
+        while turn.responses.len() < RESPONSES_PER_TURN && bytes < RESPONSE_BYTES_PER_TURN {
+            let Poll::Ready(Some(answer)) = self.responses.poll_next_unpin(cx) else { break };
             if let (_, Answer::Reply(reply)) = &answer {
                 bytes += reply.bytes_max();
             }
-            turn.answers.push(answer);
+            turn.responses.push(answer);
         }
-        turn.is_full = turn.answers.len() == ANSWERS_PER_TURN || bytes >= ANSWER_BYTES_PER_TURN;
+        turn.is_full =
+            turn.responses.len() == RESPONSES_PER_TURN || bytes >= RESPONSE_BYTES_PER_TURN;
         let had_ended = self.end.is_some();
         if !had_ended {
             self.poll_frames(cx, turn);
         }
         // A half-closed client still receives responses, so its access must be checked too.
-        let is_denied = self.ended.as_mut().is_some_and(|ended| ended.poll_unpin(cx).is_ready());
+        let is_denied = self.revoked.as_mut().is_some_and(|ended| ended.poll_unpin(cx).is_ready());
         if is_denied {
-            (self.ended, self.end) = (None, Some(End::Denied));
+            (self.revoked, self.end) = (None, Some(CloseReason::Denied));
             // Both the frames and the data in the responses may be newer than the revocation.
             turn.frames.clear();
-            turn.answers.retain(|(_, answer)| is_confirmation(answer));
+            turn.responses.retain(|(_, answer)| is_confirmation(answer));
         }
         let has_ended = is_denied || !had_ended && self.end.is_some();
         let fired = self.timer.take_if(|timer| timer.sleep.as_mut().poll(cx).is_ready()).is_some();
         turn.nodes = self.nodes.poll(cx);
         let has_news = fired || has_ended || turn.nodes.is_some();
-        let has_work = has_news || !turn.answers.is_empty() || !turn.frames.is_empty();
+        let has_work = has_news || !turn.responses.is_empty() || !turn.frames.is_empty();
         if has_work || self.direct.poll_rest(cx) { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -253,19 +254,19 @@ impl Reader {
                 Poll::Ready(Ok(Some(frame))) => {
                     bytes += frame.wire_bytes();
                     turn.frames.push(frame);
-                    turn.epoch.get_or_insert_with(|| self.arrivals.received());
+                    turn.epoch.get_or_insert_with(|| self.arrivals.input_epoch());
                 }
                 Poll::Ready(Err(error)) => {
-                    self.end = Some(End::Broken(error));
+                    self.end = Some(CloseReason::Broken(error));
                     return;
                 }
                 Poll::Ready(Ok(None)) => {
-                    self.end = Some(End::Closed);
+                    self.end = Some(CloseReason::Closed);
                     return;
                 }
                 Poll::Pending => {
                     if self.frames.read_buffer().is_empty() {
-                        self.arrivals.found_empty(read_in);
+                        self.arrivals.mark_empty(read_in);
                     }
                     break;
                 }
@@ -273,7 +274,7 @@ impl Reader {
         }
         turn.is_full |= turn.frames.len() == FRAMES_PER_TURN || bytes >= BYTES_PER_TURN;
         if self.draining.poll_unpin(cx).is_ready() {
-            self.end = Some(End::Closed);
+            self.end = Some(CloseReason::Closed);
         }
     }
 
@@ -313,17 +314,17 @@ struct Session {
     /// Frames of this turn that are not handled yet.
     frames_left: usize,
     /// A request was sent to the Raft thread in this turn.
-    has_asked: bool,
+    has_sent_to_raft: bool,
     is_old_client: bool,
     is_old_cli: bool,
     /// Requests waiting to read an image.
-    questions: VecDeque<ImageRead>,
+    queued_reads: VecDeque<ImageRead>,
     /// The memory reserved for each image read that is running or has a queued response.
-    reading: BTreeMap<u32, Hold>,
+    running_reads: BTreeMap<u32, Hold>,
     /// Responses to write at the end of the turn.
     out: Vec<Frame>,
     /// The memory reserved for those responses.
-    out_holds: Vec<Hold>,
+    out_reservations: Vec<Hold>,
     back: Arc<Back>,
 }
 
@@ -345,13 +346,13 @@ impl Session {
             let turn = if reader.end.is_some() && self.direct.in_flight().is_empty() {
                 Turn::default()
             } else {
-                reader.turn().await
+                reader.next_turn().await
             };
             let is_full = turn.is_full;
             if !turn.frames.is_empty() {
                 unfinished = Unfinished::default();
             }
-            self.work(turn);
+            self.handle_turn(turn);
             let closing_frame = reader.end.as_ref().and_then(|end| self.closing_frame(end));
             let is_over = closing_frame.is_some();
             self.out.extend(closing_frame);
@@ -382,9 +383,11 @@ impl Session {
                 }
                 self.direct.end_write();
             }
-            self.out_holds.clear();
+            self.out_reservations.clear();
             match reader.end {
-                Some(end) if is_over || self.direct.in_flight().is_empty() || is_gone(&end) => {
+                Some(end)
+                    if is_over || self.direct.in_flight().is_empty() || is_disconnected(&end) =>
+                {
                     connection::linger_frames(reader.frames, self.ctx.config.patience.linger).await;
                     return if is_over { Some(format!("{end:?}")) } else { None };
                 }
@@ -399,10 +402,10 @@ impl Session {
     }
 
     /// Handles one turn: responses first, then requests in arrival order.
-    fn work(&mut self, turn: Turn) {
+    fn handle_turn(&mut self, turn: Turn) {
         self.out.extend(turn.nodes);
-        for (number, answer) in turn.answers {
-            self.answered(number, answer);
+        for (number, answer) in turn.responses {
+            self.on_response(number, answer);
         }
         if let Some(epoch) = turn.epoch {
             // The clock is read first, so that the deadline covers a stall after the check.
@@ -411,49 +414,50 @@ impl Session {
             let view = self.ctx.shared.view.load();
             let count = u64::try_from(turn.frames.len()).unwrap_or(u64::MAX);
             self.ctx.metrics().frames_received.add(count);
-            self.has_asked = false;
+            self.has_sent_to_raft = false;
             self.frames_left = turn.frames.len();
             for frame in turn.frames {
                 self.frames_left -= 1;
-                self.take(&frame, &view, arrived, &fresh);
+                self.handle_frame(&frame, &view, arrived, &fresh);
             }
-            self.share_submits(arrived);
+            self.flush_submits(arrived);
         }
         let now = (self.ctx.shared.clock)();
-        while let Some((corr, is_change)) = self.expired(now) {
+        while let Some((corr, is_change)) = self.pop_expired(now) {
             let refusal =
                 if is_change { Refusal::deadline_exceeded() } else { admission::too_slow() };
-            self.refuse(corr, refusal);
+            self.reject(corr, refusal);
         }
         // Drop requests that timed out, because each pins a queue image.
-        if !self.questions.is_empty() {
+        if !self.queued_reads.is_empty() {
             let in_flight = self.direct.in_flight();
-            self.questions.retain(|question| in_flight.has(question.number));
+            self.queued_reads.retain(|question| in_flight.has(question.number));
         }
     }
 
-    fn expired(&self, now: Ticks) -> Option<(u32, bool)> {
+    fn pop_expired(&self, now: Ticks) -> Option<(u32, bool)> {
         self.direct.in_flight().expire(now)
     }
 
     /// Returns the rejection to send before closing the connection, if any.
-    fn closing_frame(&self, end: &End) -> Option<Frame> {
+    fn closing_frame(&self, end: &CloseReason) -> Option<Frame> {
         let message = match end {
-            End::Broken(error) if is_crowded(error) => {
+            CloseReason::Broken(error) if is_crowded(error) => {
                 self.ctx.metrics().connections_refused.raise();
                 return Some(Reject::new(Code::ResourceExhausted, error.to_string()).to_frame(0));
             }
-            End::Denied => {
-                let why = self.ctx.shared.auth.why_ended();
+            CloseReason::Denied => {
+                let why = self.ctx.shared.auth.revocation_reason();
                 return Some(Reject::new(why.code, why.message).to_frame(0));
             }
-            End::Closed | End::Broken(FrameError::Io(_) | FrameError::Truncated { .. }) => {
+            CloseReason::Closed
+            | CloseReason::Broken(FrameError::Io(_) | FrameError::Truncated { .. }) => {
                 return None;
             }
-            End::Broken(error @ (FrameError::TooLarge { .. } | FrameError::Checksum { .. })) => {
-                error.to_string()
-            }
-            End::Unfinished => {
+            CloseReason::Broken(
+                error @ (FrameError::TooLarge { .. } | FrameError::Checksum { .. }),
+            ) => error.to_string(),
+            CloseReason::Unfinished => {
                 let patience = self.ctx.config.patience.frame;
                 format!("a frame was still incomplete after {patience:?}")
             }
@@ -471,41 +475,47 @@ impl Session {
             self.ctx.metrics().refused(refusal.code);
         }
         if self.is_old_client && old_clients::is_unreadable(reply) {
-            return self.out.push(old_clients::shortened(reply).to_frame(corr));
+            return self.out.push(old_clients::with_shortened_env(reply).to_frame(corr));
         }
         self.out.push(reply.to_node_frame(corr));
     }
 
-    fn refuse(&mut self, corr: u32, refusal: Refusal) {
+    fn reject(&mut self, corr: u32, refusal: Refusal) {
         self.reply(corr, &Reply::Refused(refusal));
     }
 
     /// Rejects a request that is in flight, unless it has already timed out.
-    fn refuse_tracked(&mut self, number: u32, refusal: Refusal) {
+    fn reject_tracked(&mut self, number: u32, refusal: Refusal) {
         let ended = self.direct.in_flight().end(number);
         if let Some(corr) = ended {
-            self.refuse(corr, refusal);
+            self.reject(corr, refusal);
         }
     }
 
     /// Handles one frame: responds to it, relays it, or passes it to the Raft thread.
-    fn take(&mut self, frame: &Frame, view: &View, arrived: Ticks, fresh: &Result<Epoch, Refusal>) {
+    fn handle_frame(
+        &mut self,
+        frame: &Frame,
+        view: &View,
+        arrived: Ticks,
+        fresh: &Result<Epoch, Refusal>,
+    ) {
         let request = match Request::decode(frame) {
             Ok(request) => request,
             Err(error) if error.is_skippable() => return,
-            Err(error) => return self.refuse(frame.corr, Refusal::from(error)),
+            Err(error) => return self.reject(frame.corr, Refusal::from(error)),
         };
         self.ctx.metrics().requests.raise();
         if request == Request::Ping {
             return self.reply(frame.corr, &Reply::Pong);
         }
-        let accept = |epoch| self.accept(request, frame, view, arrived, epoch);
+        let accept = |epoch| self.accept_request(request, frame, view, arrived, epoch);
         if let Err(refusal) = fresh.clone().and_then(accept) {
-            self.refuse(frame.corr, refusal);
+            self.reject(frame.corr, refusal);
         }
     }
 
-    fn accept(
+    fn accept_request(
         &mut self,
         request: Request,
         frame: &Frame,
@@ -513,16 +523,16 @@ impl Session {
         arrived: Ticks,
         epoch: Epoch,
     ) -> Result<(), Refusal> {
-        let Authorized { request, credential, is_own } = authorize(&self.pass, request)?;
-        self.ctx.metrics().submits.add(jobs_in(&request));
+        let Authorized { request, credential, is_direct } = authorize(&self.pass, request)?;
+        self.ctx.metrics().submits.add(job_count(&request));
         let (is_relayed, proposal) = match admission::admit(&request, view) {
             Ok(()) => (false, admission::count_proposal(&request, &self.ctx.shared.inbox)?),
-            Err(no) if no.code == Code::NotLeader && is_own && is_forwarded(&frame.body) => {
+            Err(no) if no.code == Code::NotLeader && is_direct && is_forwarded(&frame.body) => {
                 (true, None)
             }
             Err(refusal) => return Err(refusal),
         };
-        let reply = self.track(&request, frame, arrived)?;
+        let reply = self.track_request(&request, frame, arrived)?;
         let reply = reply.with_credential(credential).with_proposal(proposal);
         if !is_relayed {
             self.dispatch(request, reply, arrived);
@@ -537,17 +547,22 @@ impl Session {
     }
 
     /// Counts a request against the in-flight limits, and returns where its response goes.
-    fn track(&self, request: &Request, frame: &Frame, arrived: Ticks) -> Result<ReplyTo, Refusal> {
-        let mut hold = cost::hold(&self.ctx, request, frame.body.len())?;
+    fn track_request(
+        &self,
+        request: &Request,
+        frame: &Frame,
+        arrived: Ticks,
+    ) -> Result<ReplyTo, Refusal> {
+        let mut hold = cost::reserve_memory(&self.ctx, request, frame.body.len())?;
         // A large request keeps its memory in a lane, even after a timeout or a disconnect.
         let lasting = (hold.bytes() > cost::SMALL_BYTES).then(|| Arc::new(hold.take()));
         // Every response that may still come holds a reference to `back`.
-        if self.back.session.len() + Arc::strong_count(&self.back) > ANSWERS_MAX {
+        if self.back.session.len() + Arc::strong_count(&self.back) > RESPONSES_MAX {
             let message = "too many requests on this connection timed out and are still running";
             return Err(admission::full(message));
         }
         let deadline =
-            Ticks(arrived.0 + ticks_in(self.ctx.config.patience.request + wait(request)));
+            Ticks(arrived.0 + ticks_in(self.ctx.config.patience.request + requested_wait(request)));
         let number = self.direct.in_flight().begin(frame.corr, request.is_change(), deadline, hold);
         let number = number.ok_or_else(|| {
             admission::full(&format!("{IN_FLIGHT_MAX} requests are in flight on this connection"))
@@ -558,7 +573,7 @@ impl Session {
     fn dispatch(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
-            self.share(job, reply, bytes, arrived);
+            self.batch_submit(job, reply, bytes, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             let reading = job_output::read_at_leader(ctx, pass, asked);
@@ -572,42 +587,42 @@ impl Session {
             tasks::spawn(async {
                 reply.answer(reading.await.unwrap_or_else(Reply::Refused).into())
             });
-        } else if worker_requests::is_served(&request) {
+        } else if worker_requests::handles(&request) {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             let serving = worker_requests::serve(ctx, pass, request);
             tasks::spawn(async move { reply.answer(serving.await.into()) });
         } else {
             // Keep the submits of one connection in arrival order.
-            self.share_submits(arrived);
-            self.ask(Ask::Request { request, reply, arrived });
+            self.flush_submits(arrived);
+            self.send_to_raft(Ask::Request { request, reply, arrived });
         }
     }
 
     /// Adds a submit to the current batch, flushing the batch first if it is full.
-    fn share(&mut self, job: NewJob, reply: ReplyTo, bytes: usize, arrived: Ticks) {
+    fn batch_submit(&mut self, job: NewJob, reply: ReplyTo, bytes: usize, arrived: Ticks) {
         let is_full = self.submits.jobs.len() >= SUBMITS_SHARED_MAX
             || self.submits.bytes + bytes > SUBMITS_SHARED_BYTES_MAX;
         if is_full {
-            self.share_submits(arrived);
+            self.flush_submits(arrived);
         }
         self.submits.jobs.push((job, reply));
         self.submits.bytes += bytes;
     }
 
-    fn share_submits(&mut self, arrived: Ticks) {
+    fn flush_submits(&mut self, arrived: Ticks) {
         let Submits { jobs, .. } = std::mem::take(&mut self.submits);
         if !jobs.is_empty() {
             self.ctx.metrics().submits_shared.raise();
-            self.ask(Ask::Submits { jobs, arrived });
+            self.send_to_raft(Ask::Submits { jobs, arrived });
         }
     }
 
     /// Sends a request to the Raft thread, or rejects it if the lane is full. Whether it arrived
     /// alone matters only to an embedder's `InlineRunner`.
-    fn ask(&mut self, ask: Ask) {
+    fn send_to_raft(&mut self, ask: Ask) {
         let inbox = &self.ctx.shared.inbox;
-        let is_alone = self.frames_left == 0 && !self.has_asked;
-        self.has_asked = true;
+        let is_alone = self.frames_left == 0 && !self.has_sent_to_raft;
+        self.has_sent_to_raft = true;
         let asked = if is_alone { inbox.ask_alone(ask) } else { inbox.ask(ask) };
         let (ask, refusal) = match asked {
             Ok(()) => return,
@@ -622,17 +637,17 @@ impl Session {
             Ask::LocalWorker { .. } => Vec::new(),
         };
         for waiter in waiters {
-            self.refuse_tracked(waiter.corr, refusal.clone());
+            self.reject_tracked(waiter.corr, refusal.clone());
         }
     }
 
     /// Queues a response for writing, unless its request has timed out.
-    fn answered(&mut self, number: u32, answer: Answer) {
+    fn on_response(&mut self, number: u32, answer: Answer) {
         let reply = match answer {
             Answer::Reply(reply) => reply,
             Answer::Changes(slice) => slice.reply(),
             Answer::Image { image, request } => {
-                self.questions.push_back(ImageRead { number, image, request });
+                self.queued_reads.push_back(ImageRead { number, image, request });
                 return self.read_images();
             }
             Answer::Look(_) => {
@@ -644,8 +659,8 @@ impl Session {
             Some(corr) => self.reply(corr, &rights::shown(&self.pass, reply)),
             None => self.ctx.metrics().answers_late.raise(),
         }
-        if let Some(hold) = self.reading.remove(&number) {
-            self.out_holds.push(hold);
+        if let Some(hold) = self.running_reads.remove(&number) {
+            self.out_reservations.push(hold);
             self.read_images();
         }
     }
@@ -655,27 +670,27 @@ impl Session {
     fn read_images(&mut self) {
         let is_free = |reading: &BTreeMap<u32, Hold>| {
             reading.len() < IMAGE_READS_MAX
-                && reading.values().map(Hold::bytes).sum::<usize>() < READ_BYTES_AT_ONCE
+                && reading.values().map(Hold::bytes).sum::<usize>() < UNSENT_READ_BYTES_MAX
         };
-        while is_free(&self.reading) {
-            let Some(question) = self.questions.pop_front() else { return };
+        while is_free(&self.running_reads) {
+            let Some(question) = self.queued_reads.pop_front() else { return };
             if !self.direct.in_flight().has(question.number) {
                 continue;
             }
             let payloads = question.image.payload_bytes(&question.request);
-            let bytes = match memory_of_answer(&question.request).saturating_add(payloads) {
+            let bytes = match response_bytes_estimate(&question.request).saturating_add(payloads) {
                 bytes if bytes < LIST_FREE_BYTES => 0,
                 bytes => bytes.min(self.ctx.bytes_listed.bytes_max()),
             };
             let Some(hold) = self.ctx.bytes_listed.hold(bytes) else {
                 let message =
                     "too many large responses in flight; request less data, or retry later";
-                self.refuse_tracked(question.number, admission::full(message));
+                self.reject_tracked(question.number, admission::full(message));
                 continue;
             };
             let ImageRead { number, image, request } = question;
             if self.read_image(number, image, request) {
-                self.reading.insert(number, hold);
+                self.running_reads.insert(number, hold);
             }
         }
     }
@@ -684,7 +699,7 @@ impl Session {
     /// which can be just as slow. Returns whether the read started.
     fn read_image(&mut self, number: u32, image: Box<Image>, request: Request) -> bool {
         let Some(place) = self.ctx.images.of(&request).queue() else {
-            self.refuse_tracked(number, admission::full("too many reads are waiting on this node"));
+            self.reject_tracked(number, admission::full("too many reads are waiting on this node"));
             return false;
         };
         let reply = self.reply_to(number);
@@ -695,8 +710,8 @@ impl Session {
             let read = move || {
                 let machine = image.machine();
                 match is_old_cli {
-                    true => old_clients::answer_old_cli(&machine, &request, &pass),
-                    false => from_image::answer_for(&machine, &request, Some(&*pass)),
+                    true => old_clients::respond_to_old_cli(&machine, &request, &pass),
+                    false => from_image::respond_for(&machine, &request, Some(&*pass)),
                 }
             };
             let answer = spawn_blocking(read).await;
@@ -715,8 +730,8 @@ impl Drop for Session {
 }
 
 /// Returns whether the client can no longer receive responses.
-fn is_gone(end: &End) -> bool {
-    matches!(end, End::Broken(FrameError::Io(_)))
+fn is_disconnected(end: &CloseReason) -> bool {
+    matches!(end, CloseReason::Broken(FrameError::Io(_)))
 }
 
 /// Detects a stalled frame. A frame is stalled if [`STALLED_CHECKS_MAX`] consecutive checks find
@@ -740,7 +755,7 @@ impl Unfinished {
             self.next_check = None;
         }
         if self.seen >= STALLED_CHECKS_MAX {
-            reader.end = Some(End::Unfinished);
+            reader.end = Some(CloseReason::Unfinished);
             return;
         }
         let at = self.next_check.unwrap_or(Ticks(now.0 + ticks_in(reader.frame_check).max(1)));

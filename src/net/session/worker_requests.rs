@@ -43,7 +43,7 @@ impl Caller {
 }
 
 /// Returns whether [`serve`] handles this request.
-pub(super) fn is_served(request: &Request) -> bool {
+pub(super) fn handles(request: &Request) -> bool {
     matches!(
         request.plain(),
         Request::ServeOutput { .. }
@@ -71,7 +71,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
     #[expect(clippy::wildcard_enum_match_arm, reason = "see `is_served`")]
     match request {
         Request::ServeOutput { worker, answer: Some(answer), .. } => {
-            relay.answer(&worker, caller.credential, *answer);
+            relay.deliver_response(&worker, caller.credential, *answer);
             Ok(Reply::OutputWanted(OutputWanted::default()))
         }
         Request::ServeOutput { worker, answer: None, wait_ms } => {
@@ -80,7 +80,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             if relay.poll(&worker, Duration::from_millis(wait_ms)).await {
                 // Another token may have taken the name during the wait.
                 check_worker(ctx, caller, worker.clone()).await?;
-                reads = relay.take(&worker, caller.credential);
+                reads = relay.take_reads(&worker, caller.credential);
             }
             Ok(Reply::OutputWanted(OutputWanted { reads }))
         }
@@ -99,7 +99,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             let read = Request::decode(&Frame::new(kind, 0, body))?;
             // A worker sends writes itself, so that the leader checks its token again.
             if read.is_change() {
-                return Err(login::beyond_job_token());
+                return Err(login::job_token_scope_error());
             }
             if read.wait_ms().is_some_and(|inner| inner > wait_ms) {
                 return Err(Refusal::invalid("`wait_ms` is below that of the enclosed request"));

@@ -17,7 +17,7 @@ pub const SUBMIT_BYTES_MAX: usize = 256 << 20;
 pub const LISTED_BYTES_MAX: usize = 256 << 20;
 
 /// Each budget is 1/16 of the node's memory, up to the limits above.
-const MEMORY_PART: usize = 16;
+const MEMORY_DIVISOR: usize = 16;
 
 /// The smallest budget, which holds a few of the largest frames or one of the largest HTTP bodies.
 const BYTES_MIN: usize = 24 << 20;
@@ -25,7 +25,7 @@ const BYTES_MIN: usize = 24 << 20;
 /// Incoming requests get this much if it is at most 1/4 of the memory, because a caller has to
 /// send a rejected request again.
 const PARTIAL_BYTES_WANTED: usize = 128 << 20;
-const PARTIAL_PART_MAX: usize = 4;
+const PARTIAL_DIVISOR: usize = 4;
 
 /// The sizes of a node's budgets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +37,10 @@ pub(crate) struct BudgetSizes {
 
 impl BudgetSizes {
     /// Returns the sizes for a node with this much memory. `None` means that there is no limit.
-    pub(crate) fn within(memory_bytes: Option<u64>) -> Self {
+    pub(crate) fn for_memory(memory_bytes: Option<u64>) -> Self {
         let memory = memory_bytes.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
-        let part = (memory / MEMORY_PART).max(BYTES_MIN);
-        let wanted = PARTIAL_BYTES_WANTED.min(memory / PARTIAL_PART_MAX);
+        let part = (memory / MEMORY_DIVISOR).max(BYTES_MIN);
+        let wanted = PARTIAL_BYTES_WANTED.min(memory / PARTIAL_DIVISOR);
         Self {
             partial_bytes: part.max(wanted).min(PARTIAL_BYTES_MAX),
             submit_bytes: part.min(SUBMIT_BYTES_MAX),
@@ -52,34 +52,34 @@ impl BudgetSizes {
 /// A shared memory limit.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    held: Arc<AtomicUsize>,
+    reserved: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
 /// A reservation in a budget, released on drop.
 #[derive(Debug)]
 pub struct Hold {
-    held: Arc<AtomicUsize>,
+    reserved: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self { held: Arc::new(AtomicUsize::new(0)), bytes_max }
+        Self { reserved: Arc::new(AtomicUsize::new(0)), bytes_max }
     }
 
     /// Reserves bytes, or returns `None` if they exceed the budget. Zero bytes always fit.
     #[must_use]
     pub fn hold(&self, bytes: usize) -> Option<Hold> {
-        self.hold_below(bytes, self.bytes_max)
+        self.reserve_below(bytes, self.bytes_max)
     }
 
     /// Like [`Self::hold`], with another limit on the total. A lower limit leaves room for other
     /// users of the budget, and a higher one takes precedence over them.
-    pub(crate) fn hold_below(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
-        let before = self.held.fetch_add(bytes, Ordering::Relaxed);
-        let hold = Hold { held: Arc::clone(&self.held), bytes };
+    pub(crate) fn reserve_below(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
+        let before = self.reserved.fetch_add(bytes, Ordering::Relaxed);
+        let hold = Hold { reserved: Arc::clone(&self.reserved), bytes };
         (bytes == 0 || before.saturating_add(bytes) <= bytes_max).then_some(hold)
     }
 
@@ -89,7 +89,7 @@ impl Budget {
 
     #[must_use]
     pub fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        self.reserved.load(Ordering::Relaxed)
     }
 }
 
@@ -101,13 +101,13 @@ impl Hold {
 
     /// Moves the reserved bytes to a new reservation.
     pub(crate) fn take(&mut self) -> Self {
-        Self { held: Arc::clone(&self.held), bytes: std::mem::take(&mut self.bytes) }
+        Self { reserved: Arc::clone(&self.reserved), bytes: std::mem::take(&mut self.bytes) }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.reserved.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn budgets_follow_the_memory_limit() {
         let mebibytes = |memory: Option<u64>| {
-            let sizes = BudgetSizes::within(memory.map(|it| it << 20));
+            let sizes = BudgetSizes::for_memory(memory.map(|it| it << 20));
             [sizes.partial_bytes, sizes.submit_bytes, sizes.listed_bytes].map(|it| it >> 20)
         };
         assert_eq!(mebibytes(Some(64)), [24, 24, 24]);

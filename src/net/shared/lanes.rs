@@ -28,7 +28,7 @@ pub enum Lane {
 /// Each worker's poll for reads of its output is such a role too.
 #[derive(Debug, Default)]
 pub struct Lanes {
-    held: Mutex<BTreeMap<Lane, channel::Sender<()>>>,
+    active: Mutex<BTreeMap<Lane, channel::Sender<()>>>,
     output_relay: OutputRelay,
     /// What the receiving lanes have received of their next messages.
     pub(in crate::net) arrivals: Arrivals,
@@ -40,8 +40,8 @@ impl Lanes {
         &self.output_relay
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn active(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
+        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes over a lane. The returned channel closes when the lane is cancelled or has a new
@@ -49,7 +49,7 @@ impl Lanes {
     #[must_use]
     pub fn take(&self, lane: Lane) -> channel::Receiver<()> {
         let (holder, taken_away) = channel::bounded(1);
-        if let Some(former) = self.held().insert(lane, holder) {
+        if let Some(former) = self.active().insert(lane, holder) {
             former.close();
         }
         taken_away
@@ -58,7 +58,7 @@ impl Lanes {
     /// Cancels the connection that holds a lane. Unlike a takeover, this sends the holder a
     /// message.
     pub fn end(&self, lane: Lane) {
-        if let Some(holder) = self.held().remove(&lane)
+        if let Some(holder) = self.active().remove(&lane)
             && holder.try_send(()).is_err()
         {
             log::debug!("{lane:?} had already ended");

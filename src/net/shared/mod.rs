@@ -147,10 +147,10 @@ pub struct Ctx {
 impl Ctx {
     #[must_use]
     pub fn new(config: NetConfig, shared: Arc<Shared>, names: Names) -> Self {
-        Self::within(config, shared, names, BudgetSizes::within(None))
+        Self::with_budgets(config, shared, names, BudgetSizes::for_memory(None))
     }
 
-    pub(super) fn within(
+    pub(super) fn with_budgets(
         config: NetConfig,
         shared: Arc<Shared>,
         names: Names,

@@ -6,12 +6,12 @@ use async_std::channel;
 #[derive(Debug)]
 pub struct Stop {
     drain: (channel::Sender<()>, channel::Receiver<()>),
-    cut: (channel::Sender<()>, channel::Receiver<()>),
+    abort: (channel::Sender<()>, channel::Receiver<()>),
 }
 
 impl Stop {
     pub(super) fn new() -> Self {
-        Self { drain: channel::bounded(1), cut: channel::bounded(1) }
+        Self { drain: channel::bounded(1), abort: channel::bounded(1) }
     }
 
     /// Stops accepting connections. Sessions finish their pending requests and end.
@@ -22,7 +22,7 @@ impl Stop {
     /// Aborts every connection.
     pub fn cut(&self) {
         self.drain();
-        self.cut.0.close();
+        self.abort.0.close();
     }
 
     /// Returns a receiver that closes when draining starts.
@@ -34,7 +34,7 @@ impl Stop {
     /// Returns a receiver that closes when connections are aborted.
     #[must_use]
     pub fn cutting(&self) -> channel::Receiver<()> {
-        self.cut.1.clone()
+        self.abort.1.clone()
     }
 
     #[must_use]

@@ -124,17 +124,17 @@ pub type Fault = String;
 /// Parses a non-blank line. Command names ignore case, and a unique prefix is enough.
 pub fn parse(line: &str) -> Result<Command, Fault> {
     let mut words = line.split_whitespace();
-    let verb = find(&words.next().unwrap_or_default().to_lowercase())?;
+    let verb = find_command(&words.next().unwrap_or_default().to_lowercase())?;
     let rest: Vec<&str> = words.collect();
     let limit = || Arguments::parse(verb, &rest, &["limit"])?.limit();
     match verb {
         "help" => Ok(Command::Help(match rest.first() {
-            Some(word) => Some(find(&word.to_lowercase())?.to_owned()),
+            Some(word) => Some(find_command(&word.to_lowercase())?.to_owned()),
             None => None,
         })),
-        "job" => job_id(verb, &rest).map(Command::Job),
-        "why" => job_id(verb, &rest).map(Command::Why),
-        "output" => job_id(verb, &rest).map(Command::Output),
+        "job" => parse_job_id(verb, &rest).map(Command::Job),
+        "why" => parse_job_id(verb, &rest).map(Command::Why),
+        "output" => parse_job_id(verb, &rest).map(Command::Output),
         "auth" => match rest.as_slice() {
             [token] => Ok(Command::Auth(Secret::new(token))),
             _ => Err("auth takes one token".into()),
@@ -147,13 +147,13 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
                 status: found
                     .take("status")
                     .or_else(|| found.take("state"))
-                    .map(status)
+                    .map(parse_status)
                     .transpose()?,
                 limit: found.limit()?,
             })
         }
         "dead" => match rest.as_slice() {
-            [count] if !count.contains('=') => Ok(Command::Dead { limit: rows(count)? }),
+            [count] if !count.contains('=') => Ok(Command::Dead { limit: parse_row_count(count)? }),
             _ => Ok(Command::Dead { limit: limit()? }),
         },
         "workers" => Ok(Command::Workers { limit: limit()? }),
@@ -165,13 +165,13 @@ pub fn parse(line: &str) -> Result<Command, Fault> {
         }
         _ => {
             Arguments::parse(verb, &rest, &[])?;
-            plain(verb)
+            parse_without_arguments(verb)
         }
     }
 }
 
 /// Parses the commands that take no arguments.
-fn plain(verb: &str) -> Result<Command, Fault> {
+fn parse_without_arguments(verb: &str) -> Result<Command, Fault> {
     Ok(match verb {
         "ping" => Command::Ping,
         "ruok" => Command::Ruok,
@@ -189,27 +189,27 @@ fn plain(verb: &str) -> Result<Command, Fault> {
     })
 }
 
-fn status(word: &str) -> Result<Status, Fault> {
+fn parse_status(word: &str) -> Result<Status, Fault> {
     let wanted = word.to_lowercase();
     let found = Status::ALL.into_iter().find(|status| status.as_str() == wanted);
     found.ok_or_else(|| "status must be pending, running, completed, failed or cancelled".into())
 }
 
 /// Parses the arguments of a command that takes exactly one job id.
-fn job_id(verb: &str, words: &[&str]) -> Result<JobId, Fault> {
+fn parse_job_id(verb: &str, words: &[&str]) -> Result<JobId, Fault> {
     let [id] = words else { return Err(format!("{verb} takes one id; see: jobs")) };
     id.parse().map_err(|error| format!("{verb}: {error}"))
 }
 
-fn rows(word: &str) -> Result<usize, Fault> {
+fn parse_row_count(word: &str) -> Result<usize, Fault> {
     let wanted: u64 = word
         .parse()
-        .map_err(|_not_a_number| format!("dead takes a number, not {}", shown(word)))?;
+        .map_err(|_not_a_number| format!("dead takes a number, not {}", truncate_word(word)))?;
     Ok(usize::try_from(wanted).unwrap_or(usize::MAX).clamp(1, ROWS_MAX))
 }
 
 /// Finds a command by its name or a unique prefix.
-fn find(word: &str) -> Result<&'static str, Fault> {
+fn find_command(word: &str) -> Result<&'static str, Fault> {
     let verbs = || VERBS.iter().map(|(verb, ..)| *verb);
     if let Some(verb) = verbs().find(|verb| *verb == word) {
         return Ok(verb);
@@ -223,11 +223,13 @@ fn find(word: &str) -> Result<&'static str, Fault> {
         [] if word == "cancel" => {
             Err("text mode is read-only; to cancel a job, run: raftq cancel ID".into())
         }
-        [] => Err(match nearest(word) {
-            Some(verb) => format!("no command {}; did you mean {verb}? try: help", shown(word)),
-            None => format!("no command {}; try: help", shown(word)),
+        [] => Err(match closest_command(word) {
+            Some(verb) => {
+                format!("no command {}; did you mean {verb}? try: help", truncate_word(word))
+            }
+            None => format!("no command {}; try: help", truncate_word(word)),
         }),
-        several => Err(format!("{} could be {}", shown(word), several.join(" or "))),
+        several => Err(format!("{} could be {}", truncate_word(word), several.join(" or "))),
     }
 }
 
@@ -237,11 +239,11 @@ const DISTANCE_MAX: usize = 2;
 /// Longer words are truncated in messages.
 const WORD_CHARS_MAX: usize = 24;
 
-fn shown(word: &str) -> String {
+fn truncate_word(word: &str) -> String {
     crate::net::text::table::plain(word, WORD_CHARS_MAX)
 }
 
-fn nearest(word: &str) -> Option<&'static str> {
+fn closest_command(word: &str) -> Option<&'static str> {
     // The difference in length is a lower bound on the distance.
     let letters = word.chars().count();
     let near = VERBS.iter().filter(|(verb, ..)| verb.len().abs_diff(letters) <= DISTANCE_MAX);
@@ -266,11 +268,18 @@ impl<'a> Arguments<'a> {
                     pairs.push((key, value));
                 }
                 Some(_) | None if known.is_empty() => {
-                    return Err(format!("{verb} takes no arguments, but got {}", shown(word)));
+                    return Err(format!(
+                        "{verb} takes no arguments, but got {}",
+                        truncate_word(word)
+                    ));
                 }
                 Some(_) | None => {
                     let keys: Vec<String> = known.iter().map(|key| format!("{key}=...")).collect();
-                    return Err(format!("{verb} takes {}, not {}", keys.join(" "), shown(word)));
+                    return Err(format!(
+                        "{verb} takes {}, not {}",
+                        keys.join(" "),
+                        truncate_word(word)
+                    ));
                 }
             }
         }
@@ -284,9 +293,9 @@ impl<'a> Arguments<'a> {
 
     fn number(&mut self, key: &str) -> Result<Option<u64>, Fault> {
         let parse = |value: &str| {
-            value
-                .parse()
-                .map_err(|_not_a_number| format!("{key} takes a number, not {}", shown(value)))
+            value.parse().map_err(|_not_a_number| {
+                format!("{key} takes a number, not {}", truncate_word(value))
+            })
         };
         self.take(key).map(parse).transpose()
     }
@@ -306,7 +315,7 @@ mod tests {
     #[test]
     fn every_verb_is_found_by_its_name_in_any_case() {
         for (verb, arguments, _, example) in VERBS {
-            assert_eq!(find(verb), Ok(verb));
+            assert_eq!(find_command(verb), Ok(verb));
             assert!(parse(example).is_ok(), "{example}");
             assert!(
                 parse(

@@ -8,7 +8,7 @@ use crate::types::{JobId, TICK_MS};
 pub(super) type TextResponse = Result<String, String>;
 
 /// Returns the header line for responses that may differ between nodes.
-pub(super) fn local(look: &Look) -> String {
+pub(super) fn local_view_header(look: &Look) -> String {
     let cluster = &look.cluster;
     let last_contact = cluster.leader.and_then(|leader| {
         let peer = look.raft.peers.iter().find(|peer| peer.id == leader)?;

@@ -1,11 +1,11 @@
 //! The text-mode command `output`, which shows a finished job's stored output.
 
 use crate::jobs::terminal::{Colours, readable};
-use crate::net::text::local::{TextResponse, local, not_found_locally};
+use crate::net::text::local::{TextResponse, local_view_header, not_found_locally};
 use crate::replica::view::Look;
 use crate::types::JobId;
 
-pub(super) fn answer(look: &Look, id: JobId) -> TextResponse {
+pub(super) fn respond(look: &Look, id: JobId) -> TextResponse {
     let Some(job) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
     if job.stored_output_len() > 0 {
         return Err(format!(
@@ -22,7 +22,7 @@ pub(super) fn answer(look: &Look, id: JobId) -> TextResponse {
         ));
     }
     let cut = if job.output_cut { "# only a part is kept\n" } else { "" };
-    let mut text = local(look) + cut;
+    let mut text = local_view_header(look) + cut;
     text.push_str(&readable(&job.output, Colours::Dropped));
     if !text.ends_with('\n') {
         text.push('\n');

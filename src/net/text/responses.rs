@@ -14,7 +14,7 @@ use crate::net::http;
 use crate::net::inbox::{Ask, ReplyTo};
 use crate::net::shared::Ctx;
 use crate::net::text::command::{Command, VERBS};
-use crate::net::text::local::{TextResponse, local, not_found_locally};
+use crate::net::text::local::{TextResponse, local_view_header, not_found_locally};
 use crate::net::text::table::{Table, pairs, plain};
 use crate::net::text::{output, why};
 use crate::queue::job::Kind;
@@ -35,15 +35,15 @@ const COMMAND_CHARS_MAX: usize = 1024;
 
 /// Responds to a command. The last line is `OK` or `ERR CODE message`.
 pub async fn answer(ctx: &Arc<Ctx>, command: Command) -> String {
-    match answered(ctx, command).await {
+    match execute(ctx, command).await {
         Ok(text) => format!("{text}OK\n"),
         Err(error) => format!("ERR {error}\n"),
     }
 }
 
-async fn answered(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
+async fn execute(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
     match command {
-        Command::Help(verb) => Ok(help(ctx, verb.as_deref())),
+        Command::Help(verb) => Ok(render_help(ctx, verb.as_deref())),
         Command::Ping => Ok("pong\n".into()),
         Command::Ruok => Ok("imok\n".into()),
         Command::Ready => match http::readiness(&ctx.shared) {
@@ -53,33 +53,37 @@ async fn answered(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
         Command::Version => {
             Ok(format!("raftq version={} node={}\n", ctx.shared.info.version, ctx.config.node))
         }
-        Command::Leader => leader(ctx),
+        Command::Leader => render_leader(ctx),
         Command::Metrics => Ok(http::metrics(&ctx.shared, false)),
-        Command::Config => Ok(config(ctx)),
-        Command::Log { from, limit } => log_lines(ctx, from, limit).await,
+        Command::Config => Ok(render_config(ctx)),
+        Command::Log { from, limit } => render_log(ctx, from, limit).await,
         Command::Status => {
             let owned = Arc::clone(ctx);
-            from_local_view(ctx, move |look| Ok(status(&owned, look))).await
+            from_local_view(ctx, move |look| Ok(render_status(&owned, look))).await
         }
         Command::Raft => {
             let owned = Arc::clone(ctx);
-            from_local_view(ctx, move |look| Ok(raft(&owned, look))).await
+            from_local_view(ctx, move |look| Ok(render_raft(&owned, look))).await
         }
-        Command::Nodes => from_local_view(ctx, move |look| Ok(nodes(look))).await,
+        Command::Nodes => from_local_view(ctx, move |look| Ok(render_nodes(look))).await,
         Command::Jobs { queue, status, limit } => {
-            from_local_view(ctx, move |look| Ok(jobs(look, queue, status, limit))).await
+            from_local_view(ctx, move |look| Ok(render_jobs(look, queue, status, limit))).await
         }
-        Command::Job(id) => from_local_view(ctx, move |look| job(look, id)).await,
-        Command::Why(id) => from_local_view(ctx, move |look| why::answer(look, id)).await,
-        Command::Output(id) => from_local_view(ctx, move |look| output::answer(look, id)).await,
-        Command::Dead { limit } => from_local_view(ctx, move |look| Ok(dead(look, limit))).await,
+        Command::Job(id) => from_local_view(ctx, move |look| render_job(look, id)).await,
+        Command::Why(id) => from_local_view(ctx, move |look| why::respond(look, id)).await,
+        Command::Output(id) => from_local_view(ctx, move |look| output::respond(look, id)).await,
+        Command::Dead { limit } => {
+            from_local_view(ctx, move |look| Ok(render_dead_jobs(look, limit))).await
+        }
         Command::Workers { limit } => {
-            from_local_view(ctx, move |look| Ok(workers(look, limit))).await
+            from_local_view(ctx, move |look| Ok(render_workers(look, limit))).await
         }
         Command::Queues { limit } => {
-            from_local_view(ctx, move |look| Ok(queues(look, limit))).await
+            from_local_view(ctx, move |look| Ok(render_queues(look, limit))).await
         }
-        Command::Cron { limit } => from_local_view(ctx, move |look| Ok(crons(look, limit))).await,
+        Command::Cron { limit } => {
+            from_local_view(ctx, move |look| Ok(render_crons(look, limit))).await
+        }
         // The session handles these itself.
         Command::Auth(_) | Command::Shell | Command::Quit => Ok(String::new()),
     }
@@ -95,7 +99,7 @@ async fn from_local_view(
     spawn_blocking(move || make(&look)).await
 }
 
-async fn ask(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, String> {
+async fn send_to_raft(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, String> {
     let (session, answers) = channel::bounded(1);
     if ctx.shared.inbox.ask(make(ReplyTo::by(session, 0))).is_err() {
         return Err(
@@ -113,20 +117,20 @@ async fn ask(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, Str
 }
 
 async fn local_view(ctx: &Ctx) -> Result<Look, String> {
-    match ask(ctx, |reply| Ask::Look { reply }).await? {
+    match send_to_raft(ctx, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(*look),
-        Answer::Reply(Reply::Refused(refusal)) => Err(refused(&refusal)),
+        Answer::Reply(Reply::Refused(refusal)) => Err(format_rejection(&refusal)),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => {
             Err("INTERNAL expected a local view".into())
         }
     }
 }
 
-fn refused(refusal: &crate::wire::message::Refusal) -> String {
+fn format_rejection(refusal: &crate::wire::message::Refusal) -> String {
     format!("{} {}", refusal.code.as_str(), plain(&refusal.message, 200))
 }
 
-fn help(ctx: &Ctx, verb: Option<&str>) -> String {
+fn render_help(ctx: &Ctx, verb: Option<&str>) -> String {
     let mut text = String::new();
     if let Some((name, arguments, does, example)) =
         verb.and_then(|verb| VERBS.iter().find(|(name, ..)| *name == verb))
@@ -154,7 +158,7 @@ fn help(ctx: &Ctx, verb: Option<&str>) -> String {
     text
 }
 
-fn leader(ctx: &Ctx) -> TextResponse {
+fn render_leader(ctx: &Ctx) -> TextResponse {
     let view = ctx.shared.view.load();
     match &view.leader {
         Some(hint) => Ok(format!("n{} {} term={}\n", hint.id, hint.addr, hint.term)),
@@ -162,7 +166,7 @@ fn leader(ctx: &Ctx) -> TextResponse {
     }
 }
 
-fn config(ctx: &Ctx) -> String {
+fn render_config(ctx: &Ctx) -> String {
     let info = &ctx.shared.info;
     let mut lines = vec![
         ("node", ctx.config.node.to_string()),
@@ -175,7 +179,7 @@ fn config(ctx: &Ctx) -> String {
     pairs(&lines)
 }
 
-fn role(look: &Look) -> &'static str {
+fn role_name(look: &Look) -> &'static str {
     match look.raft.role {
         _ if look.raft.healing.is_some() => "healing",
         Role::Leader => "leader",
@@ -184,11 +188,11 @@ fn role(look: &Look) -> &'static str {
     }
 }
 
-fn option<T: ToString>(value: Option<T>) -> String {
+fn format_option<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".into(), |value| value.to_string())
 }
 
-fn status(ctx: &Ctx, look: &Look) -> String {
+fn render_status(ctx: &Ctx, look: &Look) -> String {
     let (raft, cluster) = (&look.raft, &look.cluster);
     let view = ctx.shared.view.load();
     let counts = look.machine.counts();
@@ -197,19 +201,19 @@ fn status(ctx: &Ctx, look: &Look) -> String {
         cluster.from_leader.then(|| cluster.nodes.iter().filter(|node| node.is_alive).count());
     let uptime_s = (ctx.shared.wall)().since(ctx.shared.info.started) / 1000;
     let health = http::health(&ctx.shared).map_or_else(|reason| reason, |()| "ok".into());
-    local(look)
+    local_view_header(look)
         + &pairs(&[
             ("node", cluster.node.to_string()),
             ("version", ctx.shared.info.version.clone()),
             ("cluster", cluster.cluster_id.to_string()),
-            ("role", role(look).into()),
+            ("role", role_name(look).into()),
             ("term", raft.term.to_string()),
-            ("leader", option(cluster.leader)),
+            ("leader", format_option(cluster.leader)),
             ("ready", http::readiness(&ctx.shared).is_ok().to_string()),
             ("stopping", view.stopping.to_string()),
             ("health", health),
             ("nodes", cluster.nodes.len().to_string()),
-            ("nodes_alive", option(alive)),
+            ("nodes_alive", format_option(alive)),
             ("commit_index", raft.commit_index.to_string()),
             ("applied_index", look.machine.applied_index().to_string()),
             ("last_index", raft.last_index.to_string()),
@@ -227,7 +231,7 @@ fn status(ctx: &Ctx, look: &Look) -> String {
         ])
 }
 
-fn nodes(look: &Look) -> String {
+fn render_nodes(look: &Look) -> String {
     let cluster = &look.cluster;
     let mut table = Table::new(&[
         "ID", "ADDR", "ROLE", "ALIVE", "MATCH", "LAG", "APPLIED", "CONTACT", "DIGEST",
@@ -249,14 +253,14 @@ fn nodes(look: &Look) -> String {
             number(node.match_index),
             number(Index(last.0.saturating_sub(node.match_index.0))),
             number(node.applied_index),
-            contact(look, node),
-            digest(node),
+            format_last_contact(look, node),
+            format_digest(node),
         ]);
     }
-    local(look) + &table.render()
+    local_view_header(look) + &table.render()
 }
 
-fn contact(look: &Look, node: &NodeStatus) -> String {
+fn format_last_contact(look: &Look, node: &NodeStatus) -> String {
     if node.id == look.cluster.node {
         return "self".into();
     }
@@ -268,20 +272,20 @@ fn contact(look: &Look, node: &NodeStatus) -> String {
 }
 
 /// The first digits are enough for comparing by eye.
-fn digest(node: &NodeStatus) -> String {
+fn format_digest(node: &NodeStatus) -> String {
     let digits: String = node.digest.chars().take(8).collect();
     if digits.is_empty() { "-".into() } else { format!("{digits}@{}", node.digest_index) }
 }
 
-fn raft(ctx: &Ctx, look: &Look) -> String {
+fn render_raft(ctx: &Ctx, look: &Look) -> String {
     let raft = &look.raft;
     let metrics = ctx.metrics();
-    let mut text = local(look)
+    let mut text = local_view_header(look)
         + &pairs(&[
-            ("role", role(look).into()),
+            ("role", role_name(look).into()),
             ("term", raft.term.to_string()),
-            ("voted_for", option(raft.vote)),
-            ("leader", option(raft.leader)),
+            ("voted_for", format_option(raft.vote)),
+            ("leader", format_option(raft.leader)),
             ("commit_index", raft.commit_index.to_string()),
             ("applied_index", raft.applied_index.to_string()),
             ("durable_index", raft.durable_index.to_string()),
@@ -298,7 +302,7 @@ fn raft(ctx: &Ctx, look: &Look) -> String {
             ("snapshots_received", metrics.snapshots_received.value().to_string()),
             ("uncommitted_entries", raft.uncommitted_entries.to_string()),
             ("uncommitted_bytes", raft.uncommitted_bytes.to_string()),
-            ("transferring_to", option(raft.transferring)),
+            ("transferring_to", format_option(raft.transferring)),
             ("waiting", look.waiting.to_string()),
             ("refused_messages", raft.refused_messages.to_string()),
             ("longest_turn_us", metrics.turns.micros_max().to_string()),
@@ -326,7 +330,7 @@ fn raft(ctx: &Ctx, look: &Look) -> String {
 }
 
 /// Formats an age by the log's clock.
-fn age(look: &Look, at: Millis) -> String {
+fn format_age(look: &Look, at: Millis) -> String {
     let seconds = look.log_now.since(at) / 1000;
     match seconds {
         0..=119 => format!("{seconds}s"),
@@ -336,7 +340,12 @@ fn age(look: &Look, at: Millis) -> String {
     }
 }
 
-fn jobs(look: &Look, queue: Option<QueueName>, status: Option<Status>, limit: usize) -> String {
+fn render_jobs(
+    look: &Look,
+    queue: Option<QueueName>,
+    status: Option<Status>,
+    limit: usize,
+) -> String {
     let filter = Filter { status, queue, limit, ..Filter::default() };
     let (page, more) = look.machine.list(&filter);
     let mut table = Table::new(&["ID", "QUEUE", "STATUS", "ATT", "WORKER", "EXIT", "AGE"]);
@@ -346,9 +355,9 @@ fn jobs(look: &Look, queue: Option<QueueName>, status: Option<Status>, limit: us
             job.queue.to_string(),
             job.status.as_str().into(),
             job.attempt.to_string(),
-            option(job.worker.as_ref()),
-            option(job.exit_code),
-            age(look, job.created_ms),
+            format_option(job.worker.as_ref()),
+            format_option(job.exit_code),
+            format_age(look, job.created_ms),
         ]);
     }
     let rest = if more {
@@ -356,14 +365,15 @@ fn jobs(look: &Look, queue: Option<QueueName>, status: Option<Status>, limit: us
     } else {
         ""
     };
-    local(look) + &table.render() + rest
+    local_view_header(look) + &table.render() + rest
 }
 
 /// Options that are shown for every job, in this order. Other options follow if they differ from
 /// their defaults.
-const OPTIONS_ALWAYS: [&str; 6] = ["priority", "tags", "unique", "ttl_ms", "timeout_ms", "retries"];
+const OPTIONS_ALWAYS_SHOWN: [&str; 6] =
+    ["priority", "tags", "unique", "ttl_ms", "timeout_ms", "retries"];
 
-fn job(look: &Look, id: JobId) -> TextResponse {
+fn render_job(look: &Look, id: JobId) -> TextResponse {
     let Some(kept) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
     let job = kept.view_here(true);
     let body = match kept.kind {
@@ -376,21 +386,21 @@ fn job(look: &Look, id: JobId) -> TextResponse {
         ("queue", job.queue.to_string()),
         ("status", job.status.as_str().into()),
         ("priority", options.priority.to_string()),
-        ("tags", option((!options.tags.is_empty()).then(|| options.tags.joined()))),
-        ("unique", option(options.unique.as_ref())),
-        ("held_ms", option(job.held_ms)),
-        ("ttl_ms", option(options.ttl_ms)),
-        ("timeout_ms", option(options.timeout_ms)),
+        ("tags", format_option((!options.tags.is_empty()).then(|| options.tags.joined()))),
+        ("unique", format_option(options.unique.as_ref())),
+        ("held_ms", format_option(job.held_ms)),
+        ("ttl_ms", format_option(options.ttl_ms)),
+        ("timeout_ms", format_option(options.timeout_ms)),
         ("retries", options.retries.to_string()),
         ("attempt", job.attempt.to_string()),
-        ("worker", option(job.worker.as_ref())),
-        ("fence", option(job.fence)),
-        ("progress", option(job.progress.as_ref().map(Progress::in_words))),
-        ("exit_code", option(job.exit_code)),
-        ("error", option(job.error.as_ref())),
+        ("worker", format_option(job.worker.as_ref())),
+        ("fence", format_option(job.fence)),
+        ("progress", format_option(job.progress.as_ref().map(Progress::in_words))),
+        ("exit_code", format_option(job.exit_code)),
+        ("error", format_option(job.error.as_ref())),
         ("created_ms", job.created_ms.to_string()),
-        ("started_ms", option(job.started_ms)),
-        ("finished_ms", option(job.finished_ms)),
+        ("started_ms", format_option(job.started_ms)),
+        ("finished_ms", format_option(job.finished_ms)),
         body,
         (
             "output_bytes",
@@ -398,17 +408,18 @@ fn job(look: &Look, id: JobId) -> TextResponse {
         ),
         ("output_cut", job.output_cut.to_string()),
     ];
-    let others =
-        options.rows().filter(|(name, differs, _)| *differs && !OPTIONS_ALWAYS.contains(name));
+    let others = options
+        .rows()
+        .filter(|(name, differs, _)| *differs && !OPTIONS_ALWAYS_SHOWN.contains(name));
     lines.extend(others.map(|(name, _, value)| (name, value.to_string())));
-    let mut text = local(look) + &pairs(&lines);
-    text.push_str(&past(&job));
-    text.push_str(&output(&job));
+    let mut text = local_view_header(look) + &pairs(&lines);
+    text.push_str(&format_attempts(&job));
+    text.push_str(&format_output(&job));
     Ok(text)
 }
 
 /// Formats the job's earlier attempts, if any.
-fn past(job: &JobView) -> String {
+fn format_attempts(job: &JobView) -> String {
     if job.past.is_empty() {
         return String::new();
     }
@@ -416,10 +427,10 @@ fn past(job: &JobView) -> String {
     for past in &job.past {
         table.row(vec![
             past.attempt.to_string(),
-            option(past.worker.as_ref()),
+            format_option(past.worker.as_ref()),
             past.started_ms.to_string(),
             past.ended_ms.to_string(),
-            option(past.exit_code),
+            format_option(past.exit_code),
             past.error.clone(),
         ]);
     }
@@ -431,7 +442,7 @@ const DEAD_PAGE_MAX: usize = 10_000;
 
 /// Lists the most recently failed jobs. Jobs are ordered by id, not by failure time, so all of them
 /// are scanned.
-fn dead(look: &Look, limit: usize) -> String {
+fn render_dead_jobs(look: &Look, limit: usize) -> String {
     let mut newest: BTreeMap<(Millis, JobId), JobView> = BTreeMap::new();
     let mut after = None;
     loop {
@@ -455,9 +466,9 @@ fn dead(look: &Look, limit: usize) -> String {
             job.id.to_string(),
             job.queue.to_string(),
             job.attempt.to_string(),
-            option(job.exit_code),
-            age(look, *failed),
-            option(job.error.as_ref()),
+            format_option(job.exit_code),
+            format_age(look, *failed),
+            format_option(job.error.as_ref()),
         ]);
     }
     let total = look.machine.counts().failed;
@@ -467,17 +478,17 @@ fn dead(look: &Look, limit: usize) -> String {
     } else {
         String::new()
     };
-    local(look) + &table.render() + &rest
+    local_view_header(look) + &table.render() + &rest
 }
 
 /// Prefixes each output line with a bar, so that it cannot be mistaken for a protocol line.
-fn output(job: &JobView) -> String {
+fn format_output(job: &JobView) -> String {
     let shown: String =
         readable(&job.output, Colours::Dropped).chars().take(OUTPUT_CHARS_MAX).collect();
     shown.lines().map(|line| format!("| {}\n", plain(line, OUTPUT_CHARS_MAX))).collect()
 }
 
-fn workers(look: &Look, limit: usize) -> String {
+fn render_workers(look: &Look, limit: usize) -> String {
     let mut table =
         Table::new(&["WORKER", "STATE", "RUNNING", "SLOTS", "SERVES", "TAGS", "REGISTERED"]);
     for worker in look.machine.workers().take(limit) {
@@ -494,17 +505,17 @@ fn workers(look: &Look, limit: usize) -> String {
             look.machine.occupied_slots(worker).to_string(),
             worker.slots.to_string(),
             serves,
-            option((!worker.tags.is_empty()).then(|| worker.tags.joined())),
-            age(look, worker.registered_ms),
+            format_option((!worker.tags.is_empty()).then(|| worker.tags.joined())),
+            format_age(look, worker.registered_ms),
         ]);
     }
     let total = look.machine.counts().workers;
     let shown = u64::try_from(limit).unwrap_or(u64::MAX);
     let rest = if total > shown { format!("# {total} in all\n") } else { String::new() };
-    local(look) + &table.render() + &rest
+    local_view_header(look) + &table.render() + &rest
 }
 
-fn queues(look: &Look, limit: usize) -> String {
+fn render_queues(look: &Look, limit: usize) -> String {
     let mut table = Table::new(&[
         "QUEUE",
         "PENDING",
@@ -536,13 +547,13 @@ fn queues(look: &Look, limit: usize) -> String {
         cells.push(per_group.appended_to(queue_view(name, queue).rules_in_words()));
         table.row(cells);
     }
-    local(look) + &table.render()
+    local_view_header(look) + &table.render()
 }
 
-fn crons(look: &Look, limit: usize) -> String {
+fn render_crons(look: &Look, limit: usize) -> String {
     let mut table =
         Table::new(&["CRON", "SPEC", "ZONE", "QUEUE", "NEXT_MS", "LAST_MS", "FIRED", "NOTE"]);
-    let ms = |at: Option<Millis>| option(at.map(|at| at.to_string()));
+    let ms = |at: Option<Millis>| format_option(at.map(|at| at.to_string()));
     let crons = look.machine.crons();
     for cron in crons.after(None).take(limit) {
         let view = look.machine.cron_view(cron, false);
@@ -559,10 +570,10 @@ fn crons(look: &Look, limit: usize) -> String {
     }
     let rest =
         if crons.len() > limit { format!("# {} in all\n", crons.len()) } else { String::new() };
-    local(look) + &table.render() + &rest
+    local_view_header(look) + &table.render() + &rest
 }
 
-async fn log_lines(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextResponse {
+async fn render_log(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextResponse {
     let count = u32::try_from(limit).unwrap_or(u32::MAX);
     let from = match from {
         Some(from) => from,
@@ -573,9 +584,9 @@ async fn log_lines(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextRes
     };
     let arrived = (ctx.shared.clock)();
     let request = Request::ListLog { from, limit: count };
-    match ask(ctx, |reply| Ask::Request { request, reply, arrived }).await? {
+    match send_to_raft(ctx, |reply| Ask::Request { request, reply, arrived }).await? {
         Answer::Reply(Reply::Log(lines)) => Ok(log_table(&lines)),
-        Answer::Reply(Reply::Refused(refusal)) => Err(refused(&refusal)),
+        Answer::Reply(Reply::Refused(refusal)) => Err(format_rejection(&refusal)),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } | Answer::Look(_) => {
             Err("INTERNAL expected log entries".into())
         }

@@ -28,9 +28,9 @@ use crate::wire::rights;
 pub const LINES_MAX: u32 = 10_000;
 
 /// Whether the connection continues after a line.
-enum After {
-    Go,
-    End,
+enum Flow {
+    Continue,
+    Close,
 }
 
 struct TextSession<'a> {
@@ -53,7 +53,7 @@ struct TextSession<'a> {
 
 const TOO_MANY_CONNECTIONS: &str = "this node has too many text connections";
 
-enum First {
+enum Incoming {
     /// An HTTP request. Its bytes remain in the buffer.
     Http,
     Line(Next),
@@ -69,12 +69,12 @@ enum Protocol {
 /// Serves a text or HTTP connection. If `is_reserved` is true, the node is full and HTTP is limited
 /// to the monitoring endpoints.
 pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    serve_since(ctx, stream, Epoch::current(), false, is_reserved).await;
+    serve_from_epoch(ctx, stream, Epoch::current(), false, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch. `is_typed` means that a
 /// person is typing at a terminal.
-pub(in crate::net) async fn serve_since(
+pub(in crate::net) async fn serve_from_epoch(
     ctx: &Arc<Ctx>,
     stream: Stream,
     since: Epoch,
@@ -90,7 +90,7 @@ pub(in crate::net) async fn serve_since(
     if let Some(first) = log_end(spoken) {
         drop(place);
         let TextSession { stream, epoch, caller, .. } = dialogue;
-        http::serve_since(ctx, stream, epoch, caller, first, is_reserved).await;
+        http::serve_from_epoch(ctx, stream, epoch, caller, first, is_reserved).await;
     }
 }
 
@@ -124,7 +124,7 @@ impl<'a> TextSession<'a> {
             ctx,
             stream,
             received,
-            arrivals: Arrivals::since(epoch),
+            arrivals: Arrivals::from_epoch(epoch),
             epoch,
             is_eof,
             is_shell,
@@ -137,8 +137,8 @@ impl<'a> TextSession<'a> {
 
     async fn reject(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
         match within(patience, self.first_line()).await {
-            Ok(First::Http) => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
-            Ok(First::Line(_)) | Err(_) => {}
+            Ok(Incoming::Http) => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
+            Ok(Incoming::Line(_)) | Err(_) => {}
         }
         self.ctx.metrics().connections_refused.raise();
         self.write_text(&format!("ERR RESOURCE_EXHAUSTED {why}\n")).await?;
@@ -148,15 +148,15 @@ impl<'a> TextSession<'a> {
 
     async fn run(&mut self) -> io::Result<Protocol> {
         loop {
-            let line = match self.next().await? {
-                First::Http => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
-                First::Line(Next::Line(line)) => line,
-                First::Line(Next::Nothing) if self.is_typed && !self.is_eof => {
+            let line = match self.next_line().await? {
+                Incoming::Http => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
+                Incoming::Line(Next::Line(line)) => line,
+                Incoming::Line(Next::Nothing) if self.is_typed && !self.is_eof => {
                     self.write_text("ERR DEADLINE_EXCEEDED closing this idle connection\n").await?;
                     break;
                 }
-                First::Line(Next::Nothing) => break,
-                First::Line(Next::TooLong) => {
+                Incoming::Line(Next::Nothing) => break,
+                Incoming::Line(Next::TooLong) => {
                     self.write_text(&format!(
                         "ERR LINE_TOO_LONG a line must not exceed {LINE_BYTES_MAX} bytes\n"
                     ))
@@ -164,7 +164,7 @@ impl<'a> TextSession<'a> {
                     break;
                 }
             };
-            if let After::End = self.answer(&line).await? {
+            if let Flow::Close = self.respond(&line).await? {
                 break;
             }
             // Buffered lines never block, so yield to other tasks.
@@ -175,35 +175,35 @@ impl<'a> TextSession<'a> {
     }
 
     /// Responds to one line. A blank line is skipped.
-    async fn answer(&mut self, line: &[u8]) -> io::Result<After> {
+    async fn respond(&mut self, line: &[u8]) -> io::Result<Flow> {
         let Some(text) = lines::text(line) else {
             self.ctx.metrics().connections_noise.raise();
             self.write_text("ERR INVALID_ARGUMENT this is not a line of text\n").await?;
-            return Ok(After::End);
+            return Ok(Flow::Close);
         };
         if text.is_empty() {
             self.prompt().await?;
-            return Ok(After::Go);
+            return Ok(Flow::Continue);
         }
         self.lines += 1;
         self.ctx.metrics().text_commands.raise();
         if protocol_detection::is_http(text.as_bytes()) {
             self.write_text("ERR INVALID_ARGUMENT an HTTP request must be the first line\n")
                 .await?;
-            return Ok(After::End);
+            return Ok(Flow::Close);
         }
         let command = command::parse(&text);
         if let Ok(command) = &command
-            && let Err(refusal) = self.check(command).await
+            && let Err(refusal) = self.authorize(command).await
         {
             self.write_text(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message))
                 .await?;
             self.prompt().await?;
-            return Ok(After::Go);
+            return Ok(Flow::Continue);
         }
         let answer = match command {
             Ok(Command::Auth(_)) => "OK\n".into(),
-            Ok(Command::Quit) => return self.write_text("OK\n").await.map(|()| After::End),
+            Ok(Command::Quit) => return self.write_text("OK\n").await.map(|()| Flow::Close),
             Ok(Command::Shell) => {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
@@ -213,11 +213,11 @@ impl<'a> TextSession<'a> {
         };
         self.write_text(&answer).await?;
         self.prompt().await?;
-        Ok(if self.lines < LINES_MAX { After::Go } else { After::End })
+        Ok(if self.lines < LINES_MAX { Flow::Continue } else { Flow::Close })
     }
 
     /// Decides whether to serve a command. Most commands reveal data from all queues.
-    async fn check(&mut self, command: &Command) -> Result<(), Refusal> {
+    async fn authorize(&mut self, command: &Command) -> Result<(), Refusal> {
         if !matches!(command, Command::Quit) {
             self.epoch.check()?;
         }
@@ -255,7 +255,7 @@ impl<'a> TextSession<'a> {
 
     /// Waits for the next line, with the timeout for the current mode. The last line needs no
     /// newline, so `printf status | nc` works.
-    async fn next(&mut self) -> io::Result<First> {
+    async fn next_line(&mut self) -> io::Result<Incoming> {
         let patience = &self.ctx.config.patience;
         let is_interactive = self.is_shell || self.is_typed;
         let pause = if is_interactive {
@@ -269,42 +269,44 @@ impl<'a> TextSession<'a> {
         // A terminal sends whole lines, so a partial line can time out sooner and free its slot.
         let line = if is_interactive { patience.frame } else { patience.first_byte };
         if self.received.is_empty() && !self.is_eof && !self.receive(pause).await? {
-            return Ok(First::Line(Next::Nothing));
+            return Ok(Incoming::Line(Next::Nothing));
         }
         let next = async {
             match self.lines {
                 0 => self.first_line().await,
-                _ => self.whole_line().await.map(First::Line),
+                _ => self.read_whole_line().await.map(Incoming::Line),
             }
         };
         match within(line, next).await {
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(First::Line(Next::Nothing)),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                Ok(Incoming::Line(Next::Nothing))
+            }
             next => next,
         }
     }
 
     /// Waits for the first line. Returns early for an HTTP request, whose first line may exceed the
     /// line limit.
-    async fn first_line(&mut self) -> io::Result<First> {
+    async fn first_line(&mut self) -> io::Result<Incoming> {
         loop {
             if protocol_detection::begins_http(&self.received) {
-                return Ok(First::Http);
+                return Ok(Incoming::Http);
             }
             if let Some(next) = lines::cut(&mut self.received, self.is_eof) {
-                let Next::Line(line) = next else { return Ok(First::Line(next)) };
+                let Next::Line(line) = next else { return Ok(Incoming::Line(next)) };
                 if !protocol_detection::is_http(&line) {
-                    return Ok(First::Line(Next::Line(line)));
+                    return Ok(Incoming::Line(Next::Line(line)));
                 }
                 let rest = std::mem::replace(&mut self.received, line);
                 self.received.push(b'\n');
                 self.received.extend(rest);
-                return Ok(First::Http);
+                return Ok(Incoming::Http);
             }
             self.read().await?;
         }
     }
 
-    async fn whole_line(&mut self) -> io::Result<Next> {
+    async fn read_whole_line(&mut self) -> io::Result<Next> {
         loop {
             if let Some(next) = lines::cut(&mut self.received, self.is_eof) {
                 return Ok(next);
@@ -327,12 +329,12 @@ impl<'a> TextSession<'a> {
             let read_in = self.arrivals.begin_read(cx);
             let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
             if read.is_pending() && self.received.is_empty() {
-                self.arrivals.found_empty(read_in);
+                self.arrivals.mark_empty(read_in);
             }
             read
         })
         .await?;
-        self.epoch = self.arrivals.received();
+        self.epoch = self.arrivals.input_epoch();
         self.is_eof = count == 0;
         self.received.extend_from_slice(chunk.get(..count).unwrap_or_default());
         Ok(())

@@ -18,7 +18,7 @@ impl RaftThread {
             self.shared.auth.publish_members(&view.configuration);
         }
         if let Some((tokens, freshness)) = state.credentials.poll(&self.replica) {
-            self.shared.auth.publish_with(tokens, freshness);
+            self.shared.auth.publish_with_freshness(tokens, freshness);
         }
         if let Some(batch) = output.persist {
             self.storage.persist(batch);
@@ -92,7 +92,7 @@ impl RaftThread {
     }
 
     /// Passes on what the replica's periodic health check has requested.
-    pub(super) fn dispatch_upkeep(&mut self) {
+    pub(super) fn dispatch_maintenance(&mut self) {
         if self.shared.inbox.take_new_link() {
             self.replica.report_condition();
         }

@@ -72,7 +72,7 @@ impl RaftThread {
             let stopwatch = Stopwatch::start();
             let output = self.step(inputs)?;
             self.dispatch(&mut state, output);
-            self.dispatch_upkeep();
+            self.dispatch_maintenance();
             stopwatch.record(&self.shared.metrics, clock::ticks());
         }
         Ok(())
@@ -83,7 +83,7 @@ impl RaftThread {
         let replica = &mut self.replica;
         self.repairs.synchronize(replica);
         if self.storage.take_lack_of_space() {
-            replica.snapshot_did_not_fit();
+            replica.on_snapshot_no_space();
         }
         if let Some(leader) = replica.raft().leader().filter(|id| *id != replica.raft().id())
             && let Some(at) = self.net.latest_arrival(leader)
@@ -92,7 +92,7 @@ impl RaftThread {
         }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);
-        for (from, dir, condition) in receive::waiting(&self.outlets.conditions) {
+        for (from, dir, condition) in receive::drain_channel(&self.outlets.conditions) {
             replica.receive_condition(from, dir, condition);
         }
         if let Some(before) = leader_totals {

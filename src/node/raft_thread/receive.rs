@@ -50,23 +50,24 @@ impl RaftThread {
     /// Waits for input or the replica's next timer. Then drains the channels in priority order,
     /// each up to its limit. Returns `None` after `Control::Quit`.
     pub(super) fn receive(&mut self, state: &mut LoopState) -> Result<Option<Inputs>, Stop> {
-        let (outlets, wake_for) = (&self.outlets, self.wake_for());
+        let (outlets, wake_for) = (&self.outlets, self.wake_policy());
         let deadline = self.replica.wake_at();
         outlets.call_for(wake_for);
         while !state.has_work && !self.has_input() && clock::ticks() < deadline {
-            thread::park_timeout(clock::until(deadline));
+            thread::park_timeout(clock::time_until(deadline));
         }
 
         let mut inputs = self.receive_storage_events()?;
         // A batch ends when it is large, when the disk responds, or on time if the disk hangs.
-        let ends_batch = waiting(&outlets.rung).next().is_some()
+        let ends_batch = drain_channel(&outlets.rung).next().is_some()
             || !inputs.is_empty()
             || clock::ticks() >= deadline;
         self.receive_resource_sample(state, &mut inputs)?;
         let outlets = &self.outlets;
-        let messages = waiting(&outlets.peers).take(PEER_MESSAGES_PER_TURN);
-        inputs.extend(waiting(&outlets.events).chain(messages).map(|it| state.peer_input(it)));
-        let reads = waiting(&outlets.reads).take(REQUESTS_PER_TURN);
+        let messages = drain_channel(&outlets.peers).take(PEER_MESSAGES_PER_TURN);
+        inputs
+            .extend(drain_channel(&outlets.events).chain(messages).map(|it| state.peer_input(it)));
+        let reads = drain_channel(&outlets.reads).take(REQUESTS_PER_TURN);
         inputs.extend(reads.map(|ask| state.request_input(ask)));
         if ends_batch || wake_for != Calls::Many {
             self.receive_changes(state, &mut inputs);
@@ -78,7 +79,7 @@ impl RaftThread {
             state.needs_resend = false;
             inputs.push(Input::LocalWorker { worker, incarnation });
         }
-        match waiting(&self.control).next() {
+        match drain_channel(&self.control).next() {
             Some(Control::Quit) => return Ok(None),
             Some(Control::Stop) => inputs.push(Input::Stop),
             None => {}
@@ -87,7 +88,7 @@ impl RaftThread {
     }
 
     /// Returns which changes should start a turn.
-    fn wake_for(&self) -> Calls {
+    fn wake_policy(&self) -> Calls {
         let is_syncing = self.replica.raft().has_company();
         match (self.replica.takes_proposals(), is_syncing) {
             (false, _) => Calls::Reports,
@@ -142,7 +143,8 @@ impl RaftThread {
         state: &mut LoopState,
         inputs: &mut Inputs,
     ) -> Result<(), Stop> {
-        let Some(ResourceSample { memory, disk }) = waiting(&self.resource_samples).last() else {
+        let Some(ResourceSample { memory, disk }) = drain_channel(&self.resource_samples).last()
+        else {
             return Ok(());
         };
         let metrics = &self.shared.metrics;
@@ -172,14 +174,14 @@ impl RaftThread {
     fn receive_changes(&self, state: &mut LoopState, inputs: &mut Inputs) {
         let outlets = &self.outlets;
         let mut add = |ask| inputs.push(state.request_input(ask));
-        waiting(&outlets.reports).take(REQUESTS_PER_TURN).for_each(&mut add);
+        drain_channel(&outlets.reports).take(REQUESTS_PER_TURN).for_each(&mut add);
         if !self.replica.takes_proposals() {
             return;
         }
-        waiting(&outlets.controls).take(CONTROLS_PER_TURN).for_each(&mut add);
+        drain_channel(&outlets.controls).take(CONTROLS_PER_TURN).for_each(&mut add);
         let mut bytes = 0;
         while bytes < PROPOSAL_BYTES_PER_TURN
-            && let Some(ask) = waiting(&outlets.proposals).next()
+            && let Some(ask) = drain_channel(&outlets.proposals).next()
         {
             bytes += proposal_bytes(&ask);
             add(ask);
@@ -228,7 +230,7 @@ impl LoopState {
 
 /// Takes the waiting messages. Most channels are empty in most turns, and `try_recv` needs a memory
 /// fence to find that out.
-pub(super) fn waiting<T>(channel: &Receiver<T>) -> impl Iterator<Item = T> {
+pub(super) fn drain_channel<T>(channel: &Receiver<T>) -> impl Iterator<Item = T> {
     std::iter::from_fn(|| if channel.is_empty() { None } else { channel.try_recv().ok() })
 }
 

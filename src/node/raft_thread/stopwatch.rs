@@ -57,7 +57,7 @@ mod tests {
 
     const WORK: Duration = Duration::from_millis(20);
 
-    fn work() {
+    fn burn_cpu() {
         let end = clock::thread_cpu() + WORK;
         while clock::thread_cpu() < end {}
     }
@@ -74,10 +74,10 @@ mod tests {
     fn maximum_includes_work_but_neither_waiting_nor_work_between_turns() {
         let metrics = Metrics::default();
         after_turn(&metrics, || {});
-        work();
+        burn_cpu();
         let before = clock::thread_cpu();
         let waited = after_turn(&metrics, || std::thread::park_timeout(2 * WORK));
         assert!(waited < WORK / 2 + (clock::thread_cpu() - before), "{waited:?}");
-        assert!(after_turn(&metrics, work) > WORK - READING_AGE_MAX);
+        assert!(after_turn(&metrics, burn_cpu) > WORK - READING_AGE_MAX);
     }
 }

@@ -21,7 +21,7 @@ impl Machine {
         jobs: &[NewJob],
         events: &mut Vec<Event>,
     ) -> AtomicOutcome {
-        let places = places(jobs)?;
+        let places = positions_by_id(jobs)?;
         // Submit normally, and roll back on failure. A separate check of capacity and keys could
         // diverge from the normal submit. The clone copies only a few pointers.
         let (before, events_before) = (self.clone(), events.len());
@@ -68,7 +68,7 @@ impl Machine {
 
 /// Reject a duplicate, because every job in the request must be created. A duplicate is rejected,
 /// because it would create fewer jobs than were sent.
-fn places(jobs: &[NewJob]) -> Result<BTreeMap<JobId, usize>, NotTaken> {
+fn positions_by_id(jobs: &[NewJob]) -> Result<BTreeMap<JobId, usize>, NotTaken> {
     let mut places = BTreeMap::new();
     for (position, job) in jobs.iter().enumerate() {
         if let Some(first) = places.insert(job.id, position) {

@@ -73,7 +73,7 @@ impl Machine {
 
     /// Remembers the output of a report that has just finished a cron's job. Does nothing after any
     /// other report.
-    pub(super) fn note_cron_output(&mut self, id: JobId, output: Bytes) {
+    pub(super) fn record_cron_output(&mut self, id: JobId, output: Bytes) {
         if let Some(ended) = self.ended_cron_jobs.last_mut().filter(|ended| ended.id == id) {
             ended.output = Some(output);
         }
@@ -110,14 +110,20 @@ impl Machine {
             if origin.failed_job.is_some() {
                 if has_health && job.status != Status::Cancelled {
                     let last = &mut cron.lost.health.failure_command;
-                    record(last, id, job.status, ending.finished_ms, ending.exit_code);
+                    record_outcome(last, id, job.status, ending.finished_ms, ending.exit_code);
                     self.crons.put(cron);
                 }
                 continue;
             }
             let lost = &mut cron.lost;
             let earlier_success = lost.last_success_ms();
-            record(&mut lost.last_outcome, id, job.status, ending.finished_ms, ending.exit_code);
+            record_outcome(
+                &mut lost.last_outcome,
+                id,
+                job.status,
+                ending.finished_ms,
+                ending.exit_code,
+            );
             if has_health {
                 lost.health.last_success_ms = lost.last_success_ms().or(earlier_success);
                 (lost.health.awaited, lost.health.lost_in_a_row) = (None, 0);
@@ -133,7 +139,7 @@ impl Machine {
                     origin: CronOrigin { failed_job: Some(id), ..CronOrigin::clone(origin) },
                     // As a prerequisite, the failed job is retained for the command to read.
                     after: JobIds::new([id]),
-                    stdin: report(&job, origin, ending, output),
+                    stdin: failure_report(&job, origin, ending, output),
                 };
                 self.submit_failure_command(&mut cron, incident, events);
             }
@@ -238,7 +244,7 @@ impl Machine {
             let why = "its on-failure command was rejected: the queue is full or draining";
             cron.last_error = Some(why.into());
             if has_health {
-                record(&mut health.failure_command, id, Status::Failed, self.wall(), None);
+                record_outcome(&mut health.failure_command, id, Status::Failed, self.wall(), None);
             }
         } else if has_health && waited_ms.is_none() {
             health.watched_command = Some(id);
@@ -260,7 +266,7 @@ impl Machine {
 }
 
 /// Replaces the last outcome, and counts consecutive failures.
-fn record(
+fn record_outcome(
     last: &mut Option<CronOutcome>,
     job: JobId,
     status: Status,
@@ -278,7 +284,7 @@ fn record(
 
 /// Builds the failure command's stdin: a summary, an empty line, and at most the last
 /// [`OUTPUT_BYTES_MAX`] bytes of the failed job's output.
-fn report(failed: &Job, origin: &CronOrigin, ending: &Ending, output: &[u8]) -> Bytes {
+fn failure_report(failed: &Job, origin: &CronOrigin, ending: &Ending, output: &[u8]) -> Bytes {
     let (id, error) = (failed.id, ending.error.as_deref().unwrap_or("no error was reported"));
     let mut text = format!("Job {id} of cron {} failed: {error}\n\n", origin.name).into_bytes();
     let mut omitted = output.len().saturating_sub(OUTPUT_BYTES_MAX);

@@ -8,7 +8,7 @@ use crate::jobs::command::{
     AddCron, CronAddOutcome, CronChangeOutcome, CronFire, Event, Fired, SubmitOutcome,
 };
 use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, CronChange, ON_TIME_MS};
-use crate::queue::index::crons::{Cron, Crons, content};
+use crate::queue::index::crons::{Cron, Crons, content_hash};
 use crate::queue::machine::Machine;
 use crate::types::{CronName, Level, Millis};
 
@@ -30,7 +30,7 @@ impl Machine {
         }
         if let Some(known) = self.crons.get(&add.cron.name) {
             let moves = add.placing.source.is_some() && add.placing.source != known.source;
-            return match (known.content == content(&add.cron), add.placing.replace) {
+            return match (known.content == content_hash(&add.cron), add.placing.replace) {
                 (is_same, true) if !is_same || moves => self.replace_cron(Cron::clone(known), add),
                 (true, _) => CronAddOutcome::Known { next_ms: known.next_ms },
                 (false, _) => CronAddOutcome::AlreadyExists,
@@ -46,7 +46,7 @@ impl Machine {
         if weight > self.limits.resident_bytes_max {
             return CronAddOutcome::Exhausted;
         }
-        self.note_cron(What::CronAdded, &cron, None);
+        self.record_cron_change(What::CronAdded, &cron, None);
         self.crons.put(cron);
         CronAddOutcome::Created { next_ms }
     }
@@ -67,7 +67,8 @@ impl Machine {
             // The new options may correct the failure command, or its variables.
             cron.lost.health.failure_command = None;
         }
-        (cron.new, cron.content, cron.made_up) = (Arc::clone(&add.cron), content(&add.cron), 0);
+        (cron.new, cron.content, cron.made_up) =
+            (Arc::clone(&add.cron), content_hash(&add.cron), 0);
         cron.source = add.placing.source.clone().or(cron.source);
         let growth = cron.weight().saturating_sub(weight_before);
         if growth > 0
@@ -76,7 +77,7 @@ impl Machine {
             return CronAddOutcome::Exhausted;
         }
         let next_ms = cron.next_ms;
-        self.note_cron(What::CronAdded, &cron, None);
+        self.record_cron_change(What::CronAdded, &cron, None);
         self.crons.put(cron);
         CronAddOutcome::Replaced { next_ms }
     }
@@ -97,7 +98,7 @@ impl Machine {
             CronChange::Pause if cron.paused_ms.is_some() => {}
             CronChange::Pause => {
                 (cron.paused_ms, cron.next_ms) = (Some(self.wall()), None);
-                self.note_cron(What::CronPaused, &cron, None);
+                self.record_cron_change(What::CronPaused, &cron, None);
             }
             CronChange::Resume if cron.paused_ms.is_none() => {}
             // The proposer did not know this cron, so it computed no slot. Without a slot, the cron
@@ -109,18 +110,18 @@ impl Machine {
                     cron.created = self.applied;
                 }
                 (cron.paused_ms, cron.next_ms, cron.made_up) = (None, next_ms, 0);
-                self.note_cron(What::CronResumed, &cron, None);
+                self.record_cron_change(What::CronResumed, &cron, None);
             }
             CronChange::Remove => {
                 self.crons.remove(name);
                 cron.next_ms = None;
-                self.note_cron(What::CronRemoved, &cron, None);
+                self.record_cron_change(What::CronRemoved, &cron, None);
                 return CronChangeOutcome::Changed { next_ms: None };
             }
             CronChange::Trigger(id) => match self.submit_for_cron(&cron, id, self.wall(), events) {
                 SubmitOutcome::Created => {
                     cron.last_job = Some(id);
-                    self.note_fired(&cron, None, Ok(id));
+                    self.record_fired(&cron, None, Ok(id));
                 }
                 SubmitOutcome::Known => cron.last_job = Some(id),
                 refused @ (SubmitOutcome::AlreadyExists
@@ -136,7 +137,7 @@ impl Machine {
         CronChangeOutcome::Changed { next_ms }
     }
 
-    pub(in crate::queue) fn move_cron(&mut self, it: &CronMove) {
+    pub(in crate::queue) fn reschedule_cron(&mut self, it: &CronMove) {
         let Some(known) = self.crons.get(&it.name) else { return };
         if (known.created, known.next_ms) == (it.created, Some(it.from_ms)) {
             // A slot that comes round again needs a new job id.
@@ -164,7 +165,7 @@ impl Machine {
         let fired = if cron.submits(slot, self.wall()) {
             let is_late = self.wall().since(slot) >= ON_TIME_MS;
             cron.made_up = if is_late { cron.made_up + 1 } else { 0 };
-            self.submit_of(&mut cron, slot, events)
+            self.submit_slot(&mut cron, slot, events)
         } else {
             cron.skipped += 1;
             Fired::Skipped
@@ -184,7 +185,7 @@ impl Machine {
             Fired::Refused | Fired::Stale => Err(cron.last_error.as_deref().unwrap_or_default()),
             Fired::Skipped => Err("it was missed, and is left out"),
         };
-        self.note_fired(&cron, Some(slot), came_to);
+        self.record_fired(&cron, Some(slot), came_to);
         if self.level >= Level::RESILIENCE {
             self.detect_stall(&mut cron, slot, fired, events);
         }
@@ -193,7 +194,7 @@ impl Machine {
     }
 
     /// Submits a slot's job as an ordinary job, and records the outcome.
-    fn submit_of(&mut self, cron: &mut Cron, slot: Millis, events: &mut Vec<Event>) -> Fired {
+    fn submit_slot(&mut self, cron: &mut Cron, slot: Millis, events: &mut Vec<Event>) -> Fired {
         let id = cron.job_id(slot);
         let error = match self.submit_for_cron(cron, id, slot, events) {
             SubmitOutcome::Created | SubmitOutcome::Known => {
@@ -213,12 +214,12 @@ impl Machine {
             // `NewCron::fault` rejects such jobs.
             SubmitOutcome::Untied(_) => "it is tied to jobs that are not known".into(),
         };
-        cron.last_error = Some(cut(&error).into());
+        cron.last_error = Some(truncate_error(&error).into());
         Fired::Refused
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate_error(text: &str) -> &str {
     let mut end = text.len().min(CRON_ERROR_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;

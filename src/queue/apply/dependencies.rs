@@ -1,14 +1,14 @@
 //! Links jobs to their prerequisites and batches, and propagates results.
 
 use crate::jobs::command::{CloseOutcome, Event, SubmitOutcome, Untied};
-use crate::jobs::dependencies::workflow::purged_input;
+use crate::jobs::dependencies::workflow::purged_input_error;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::phrases::{BATCH_FAILED, OLD_PREREQUISITE, PREREQUISITE};
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::retry_ordering::UnmetPrerequisites;
-use crate::queue::index::cycles::TooMany;
+use crate::queue::index::cycles::SearchLimitExceeded;
 use crate::queue::index::dependencies::{CYCLE_JOBS_MAX, DEPENDENTS_PER_ENTRY, Dependencies, Due};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -24,7 +24,7 @@ pub(in crate::queue) struct Prerequisites {
     /// A bit for each prerequisite that the job waits for.
     pub(in crate::queue) waits: u64,
     /// A prerequisite that has already failed or been cancelled.
-    lost: Option<(JobId, Status)>,
+    failed: Option<(JobId, Status)>,
 }
 
 impl Machine {
@@ -47,7 +47,9 @@ impl Machine {
         let mut missed = 0;
         for (bit, id) in options.after.as_slice().iter().enumerate() {
             let status = self.status_of(*id).filter(|_| !self.is_hidden(*id));
-            let Some(status) = status else { return Err(unknown(new.id, *id, entry)) };
+            let Some(status) = status else {
+                return Err(unknown_prerequisite_error(new.id, *id, entry));
+            };
             match status {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => resolved.waits |= 1 << bit,
@@ -56,7 +58,7 @@ impl Machine {
                     resolved.waits |= 1 << bit
                 }
                 Status::Failed | Status::Cancelled => {
-                    resolved.lost = resolved.lost.or(Some((*id, status)));
+                    resolved.failed = resolved.failed.or(Some((*id, status)));
                     missed |= u64::from(remembers) << bit;
                 }
             }
@@ -70,13 +72,13 @@ impl Machine {
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
-        if let Some(fault) = job.element_fault(new) {
+        if let Some(fault) = job.element_error(new) {
             return Err(SubmitOutcome::Invalid(fault));
         }
-        match self.waiter_among(callback, options.after.as_slice(), unfinished) {
+        match self.find_cycle(callback, options.after.as_slice(), unfinished) {
             Ok(None) => Ok(resolved),
-            Ok(Some(id)) => Err(SubmitOutcome::Invalid(cycle_of_member(new.id, callback, id))),
-            Err(TooMany) => Err(SubmitOutcome::Invalid(format!(
+            Ok(Some(id)) => Err(SubmitOutcome::Invalid(member_cycle_error(new.id, callback, id))),
+            Err(SearchLimitExceeded) => Err(SubmitOutcome::Invalid(format!(
                 "more than {CYCLE_JOBS_MAX} jobs are waiting for batch {callback} to finish, so a \
                  job that joins the batch now cannot have prerequisites"
             ))),
@@ -96,20 +98,20 @@ impl Machine {
         let counted = u64::from(!is_planted(Bug::BatchEarly));
         self.count_member(batch, |members| members.open += counted);
         if let Some((callback, _)) = batch {
-            self.close_if_whole(callback);
+            self.close_if_complete(callback);
         }
-        if let Some((other, status)) = resolved.lost {
-            self.decide(id, policy, other, status, events);
+        if let Some((other, status)) = resolved.failed {
+            self.apply_failure_policy(id, policy, other, status, events);
         }
     }
 
     /// Searches `waits` for a prerequisite that depends on `job`, directly or indirectly.
-    fn waiter_among(
+    fn find_cycle(
         &mut self,
         job: JobId,
         after: &[JobId],
         waits: u64,
-    ) -> Result<Option<JobId>, TooMany> {
+    ) -> Result<Option<JobId>, SearchLimitExceeded> {
         // A job that waits for nothing cannot be part of a cycle.
         let is_tied = |id: &JobId| {
             let of = |job: &Job| job.waits() != 0 || job.members().is_some_and(|it| !it.released);
@@ -120,15 +122,15 @@ impl Machine {
         if open.is_empty() {
             return Ok(None);
         }
-        let mut ways = self.dependencies.ways.take().unwrap_or_default();
-        let found = ways.first_of(&open, job, self);
-        self.dependencies.ways = Some(ways);
+        let mut ways = self.dependencies.cycle_search.take().unwrap_or_default();
+        let found = ways.find_first(&open, job, self);
+        self.dependencies.cycle_search = Some(ways);
         found
     }
 
     /// Schedules the notification of a finished job's dependents. `order` is the job's position
     /// among all finished jobs.
-    pub(in crate::queue) fn note_ended(
+    pub(in crate::queue) fn schedule_notification(
         &mut self,
         job: JobId,
         status: Status,
@@ -137,12 +139,12 @@ impl Machine {
     ) {
         if self.dependencies.is_awaited(job) && !self.is_stopping(job) {
             let below = self.next_sequence;
-            self.dependencies.note(order, Due::Ended { job, status, below });
+            self.dependencies.queue_notification(order, Due::Ended { job, status, below });
         }
         if let Some((callback, _)) = batch.filter(|_| status != Status::Completed)
             && self.jobs.get(&callback).is_some_and(|job| job.constraints().awaits_retries)
         {
-            self.change(callback, |job| job.with_constraints(|it| it.awaits_retries = false));
+            self.change_job(callback, |job| job.with_constraints(|it| it.awaits_retries = false));
         }
         self.count_member(batch, |members| {
             members.open = members.open.saturating_sub(1);
@@ -153,13 +155,13 @@ impl Machine {
     /// Notifies the dependents of a job that finished earlier.
     pub(in crate::queue) fn notify_dependents(&mut self, job: JobId, status: Status) {
         if self.dependencies.is_awaited(job) {
-            self.note_due(Due::Ended { job, status, below: self.next_sequence });
+            self.enqueue_due(Due::Ended { job, status, below: self.next_sequence });
         }
     }
 
-    fn note_due(&mut self, due: Due) {
-        self.dependencies.note(self.next_ending, due);
-        self.next_ending += 1;
+    fn enqueue_due(&mut self, due: Due) {
+        self.dependencies.queue_notification(self.next_finish_order, due);
+        self.next_finish_order += 1;
     }
 
     /// Updates the counts of a member's batch. `batch` is the callback's id and the member's
@@ -171,7 +173,7 @@ impl Machine {
         if job.sequence >= place || !job.counts_members() {
             return;
         }
-        self.change(callback, |job| job.with_members(count));
+        self.change_job(callback, |job| job.with_members(count));
         self.mark_stale_inputs(callback);
         self.check_batch(callback);
     }
@@ -179,12 +181,12 @@ impl Machine {
     /// Schedules the callback's release if its batch is done.
     pub(in crate::queue) fn check_batch(&mut self, callback: JobId) {
         if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
-            self.note_due(Due::Batch(callback));
+            self.enqueue_due(Due::Batch(callback));
         }
     }
 
     /// Processes at most [`DEPENDENTS_PER_ENTRY`] pending notifications.
-    pub(in crate::queue) fn settle(&mut self, events: &mut Vec<Event>) {
+    pub(in crate::queue) fn process_notifications(&mut self, events: &mut Vec<Event>) {
         for _ in 0..DEPENDENTS_PER_ENTRY {
             let Some((order, due)) =
                 self.dependencies.due().next().map(|(order, due)| (order, *due))
@@ -213,7 +215,7 @@ impl Machine {
         below: u64,
         events: &mut Vec<Event>,
     ) {
-        let first = self.dependencies.waiting(job).next().filter(|(place, _)| *place < below);
+        let first = self.dependencies.waiter_ids(job).next().filter(|(place, _)| *place < below);
         let Some(first) = first else { return self.dependencies.remove_notification(order) };
         let keeps_waiting =
             |id| status != Status::Completed && self.was_retried_since(id, job, order);
@@ -222,12 +224,12 @@ impl Machine {
         }
         // The first dependent keeps waiting, so it stays in the index. Continue from the last
         // dependent instead, and use `below` as the cursor.
-        let (place, last) = self.dependencies.last_waiting(job, below).unwrap_or(first);
+        let (place, last) = self.dependencies.last_waiter(job, below).unwrap_or(first);
         if !keeps_waiting(last) {
             return self.notify_dependent(last, job, status, events);
         }
         self.dependencies.remove_notification(order);
-        self.dependencies.note(order, Due::Ended { job, status, below: place });
+        self.dependencies.queue_notification(order, Due::Ended { job, status, below: place });
     }
 
     /// Notifies a job that one of its prerequisites has finished.
@@ -244,13 +246,13 @@ impl Machine {
         let bit = options.after.as_slice().binary_search(&other);
         let bit = bit.expect("a job waits only for its prerequisites");
         if status != Status::Completed && policy != AfterFailed::Run {
-            return self.decide(id, policy, other, status, events);
+            return self.apply_failure_policy(id, policy, other, status, events);
         }
-        self.change(id, |job| job.with_extra(|extra| extra.waits &= !(1 << bit)));
+        self.change_job(id, |job| job.with_extra(|extra| extra.waits &= !(1 << bit)));
     }
 
     /// Applies a pending job's policy after a prerequisite failed or was cancelled.
-    fn decide(
+    fn apply_failure_policy(
         &mut self,
         id: JobId,
         policy: AfterFailed,
@@ -266,17 +268,23 @@ impl Machine {
         } else {
             OLD_PREREQUISITE.with([&other]) + ended
         };
-        self.end_by(id, policy, &reason, events);
+        self.finish_by_policy(id, policy, &reason, events);
     }
 
     /// Fails or cancels a job according to its failure policy.
-    fn end_by(&mut self, id: JobId, policy: AfterFailed, reason: &str, events: &mut Vec<Event>) {
+    fn finish_by_policy(
+        &mut self,
+        id: JobId,
+        policy: AfterFailed,
+        reason: &str,
+        events: &mut Vec<Event>,
+    ) {
         let status = match policy {
             AfterFailed::Fail => Status::Failed,
             AfterFailed::Cancel => Status::Cancelled,
             AfterFailed::Run => return,
         };
-        self.end(id, End::decided(status, reason), events);
+        self.finish_job(id, End::decided(status, reason), events);
     }
 
     /// Releases or fails a finished batch's callback. First checks that the batch is still
@@ -291,13 +299,13 @@ impl Machine {
             (job.options().if_failed(), members.ended_badly(), members.submitted());
         if bad == 0 || policy == AfterFailed::Run {
             let counts_members = self.level >= Level::ORDERING;
-            return self.change(callback, |job| job.release_callback(counts_members));
+            return self.change_job(callback, |job| job.release_callback(counts_members));
         }
         let mut reason = BATCH_FAILED.with([&bad, &all]);
         if self.level >= Level::RESILIENCE && job.constraints().has_lost_member {
-            reason = purged_input(&format!("{reason}, and one of them"), callback);
+            reason = purged_input_error(&format!("{reason}, and one of them"), callback);
         }
-        self.end_by(callback, policy, &reason, events);
+        self.finish_by_policy(callback, policy, &reason, events);
     }
 
     /// Returns whether a callback must keep waiting although all its members have finished. A
@@ -311,9 +319,9 @@ impl Machine {
 
     /// Releases a retried callback whose members have finished, whatever their results. This is the
     /// rule below [`Level::ORDERING`].
-    pub(in crate::queue) fn release_again(&mut self, callback: JobId) {
+    pub(in crate::queue) fn release_retried_callback(&mut self, callback: JobId) {
         if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
-            self.change(callback, |job| job.with_members(|members| members.released = true));
+            self.change_job(callback, |job| job.with_members(|members| members.released = true));
         }
     }
 
@@ -324,7 +332,7 @@ impl Machine {
         let Some(mut members) = job.members().copied() else { return CloseOutcome::NotABatch };
         if !members.closed {
             members.closed = true;
-            self.change(callback, |job| job.with_members(|members| members.closed = true));
+            self.change_job(callback, |job| job.with_members(|members| members.closed = true));
             self.check_batch(callback);
         }
         CloseOutcome::Closed(members)
@@ -344,7 +352,7 @@ impl Machine {
     ) -> Option<JobId> {
         let after = job.options().after.as_slice();
         let through_batch = job.batch().and_then(|(callback, _)| {
-            self.waiter_among(callback, after, unmet.unfinished).unwrap_or(Some(callback))
+            self.find_cycle(callback, after, unmet.unfinished).unwrap_or(Some(callback))
         });
         // From `Level::ORDERING` on, a failed job can have waiters, which may be batch members.
         let waits = unmet.unfinished | unmet.failed;
@@ -360,7 +368,7 @@ impl Machine {
         }
         // Allow the retry if the search reaches its limit. Otherwise a job with many dependents
         // could never be retried.
-        self.waiter_among(job.id, after, waits).unwrap_or(None)
+        self.find_cycle(job.id, after, waits).unwrap_or(None)
     }
 
     /// Counts a retried member as unfinished again.
@@ -379,7 +387,7 @@ fn is_releasable(job: &Job) -> bool {
     job.status == Status::Pending && job.members().is_some_and(is_done)
 }
 
-fn cycle_of_member(member: JobId, callback: JobId, other: JobId) -> String {
+fn member_cycle_error(member: JobId, callback: JobId, other: JobId) -> String {
     if other == callback {
         return format!(
             "job {member} cannot depend on {callback}, because that would create a cycle: \
@@ -394,14 +402,14 @@ fn cycle_of_member(member: JobId, callback: JobId, other: JobId) -> String {
 
 /// Returns the error for a missing prerequisite. The prerequisite may be part of a cycle, may come
 /// later in the same request, or may be unknown.
-fn unknown(new: JobId, other: JobId, entry: &EntryJobs<'_>) -> SubmitOutcome {
-    if entry.is_after(other, new) {
+fn unknown_prerequisite_error(new: JobId, other: JobId, entry: &EntryJobs<'_>) -> SubmitOutcome {
+    if entry.depends_on(other, new) {
         return SubmitOutcome::Invalid(format!(
             "jobs {new} and {other} depend on each other, which is a cycle"
         ));
     }
-    let comes_later = |other| entry.place(new).is_some_and(|new| other > new);
-    if entry.place(other).is_some_and(comes_later) {
+    let comes_later = |other| entry.position(new).is_some_and(|new| other > new);
+    if entry.position(other).is_some_and(comes_later) {
         return SubmitOutcome::Invalid(format!(
             "job {new} depends on {other}, which comes later in the same request: put {other} \
              first"

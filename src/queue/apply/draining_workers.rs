@@ -22,7 +22,7 @@ impl Draining {
         self.workers.iter()
     }
 
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 

@@ -10,19 +10,19 @@ use crate::types::JobId;
 pub(in crate::queue) struct EntryJobs<'a> {
     jobs: &'a [NewJob],
     /// Each id's first position.
-    places: OnceCell<BTreeMap<JobId, usize>>,
+    positions: OnceCell<BTreeMap<JobId, usize>>,
     /// For each position, the bit set of positions reachable through `after`.
-    reach: OnceCell<Vec<Vec<u64>>>,
+    reachable: OnceCell<Vec<Vec<u64>>>,
 }
 
 impl<'a> EntryJobs<'a> {
     pub(in crate::queue) fn new(jobs: &'a [NewJob]) -> Self {
-        Self { jobs, places: OnceCell::new(), reach: OnceCell::new() }
+        Self { jobs, positions: OnceCell::new(), reachable: OnceCell::new() }
     }
 
     /// Returns an id's first position.
-    pub(in crate::queue) fn place(&self, id: JobId) -> Option<usize> {
-        let places = self.places.get_or_init(|| {
+    pub(in crate::queue) fn position(&self, id: JobId) -> Option<usize> {
+        let places = self.positions.get_or_init(|| {
             let places = self.jobs.iter().enumerate().rev();
             places.map(|(place, job)| (job.id, place)).collect()
         });
@@ -31,23 +31,25 @@ impl<'a> EntryJobs<'a> {
 
     /// Returns whether `job` equals `other` or depends on `other`. Indirect dependencies within the
     /// entry count too.
-    pub(in crate::queue) fn is_after(&self, job: JobId, other: JobId) -> bool {
+    pub(in crate::queue) fn depends_on(&self, job: JobId, other: JobId) -> bool {
         if job == other {
             return true;
         }
-        let (Some(from), Some(to)) = (self.place(job), self.place(other)) else { return false };
-        let row = self.reach.get_or_init(|| self.reach()).get(from);
-        row.is_some_and(|row| has(row, to))
+        let (Some(from), Some(to)) = (self.position(job), self.position(other)) else {
+            return false;
+        };
+        let row = self.reachable.get_or_init(|| self.transitive_closure()).get(from);
+        row.is_some_and(|row| has_bit(row, to))
     }
 
     /// Computes the transitive closure with Warshall's algorithm. A thousand jobs need a million
     /// steps, but the algorithm runs only once per entry.
-    fn reach(&self) -> Vec<Vec<u64>> {
+    fn transitive_closure(&self) -> Vec<Vec<u64>> {
         let words = self.jobs.len().div_ceil(64);
         let row = |job: &NewJob| {
             let mut row = vec![0_u64; words];
             let after = job.options.as_deref().map_or(&[][..], |options| options.after.as_slice());
-            for place in after.iter().filter_map(|id| self.place(*id)) {
+            for place in after.iter().filter_map(|id| self.position(*id)) {
                 if let Some(word) = row.get_mut(place / 64) {
                     *word |= 1 << (place % 64);
                 }
@@ -60,7 +62,7 @@ impl<'a> EntryJobs<'a> {
             else {
                 continue;
             };
-            for row in rows.iter_mut().filter(|row| has(row, over)) {
+            for row in rows.iter_mut().filter(|row| has_bit(row, over)) {
                 row.iter_mut().zip(&further).for_each(|(word, further)| *word |= further);
             }
         }
@@ -68,6 +70,6 @@ impl<'a> EntryJobs<'a> {
     }
 }
 
-fn has(row: &[u64], place: usize) -> bool {
+fn has_bit(row: &[u64], place: usize) -> bool {
     row.get(place / 64).is_some_and(|word| word >> (place % 64) & 1 == 1)
 }

@@ -19,7 +19,7 @@ impl Machine {
         name: &QueueName,
         change: GroupRuleChange,
     ) -> QueueOutcome {
-        if let Some(rejection) = self.rejection_of_rule(name, change.fault()) {
+        if let Some(rejection) = self.rule_rejection(name, change.fault()) {
             return rejection;
         }
         let before = self.indexes.group_rules(name);
@@ -28,7 +28,7 @@ impl Machine {
         if after != before && self.indexes.groups().count(name) > 0 {
             self.indexes.set_sweep(name, None);
         }
-        self.queue_changed(name, None)
+        self.record_queue_change(name, None)
     }
 
     pub(in crate::queue) fn sweep_groups(&mut self) {
@@ -65,7 +65,7 @@ impl Machine {
 
     /// Lets a new job share its options with the first pending job of its group, if they are equal.
     /// They often are, and they take as much memory as the rest of a small job.
-    pub(super) fn share_extra(&self, job: &mut Job) {
+    pub(super) fn share_options(&self, job: &mut Job) {
         let first = self.group_of(job).and_then(|group| group.lines().order().get_min());
         if let Some(first) = first.and_then(|(_, id)| self.jobs.get(id))
             && first.extra == job.extra

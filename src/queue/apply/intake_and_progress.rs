@@ -5,7 +5,7 @@ use crate::jobs::command::{UpdateOutcome, WorkerOutcome};
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, Progress, ProgressReport};
 use crate::jobs::job::Status;
 use crate::queue::index::workers::{Worker, WorkerState};
-use crate::queue::job::cut;
+use crate::queue::job::truncate;
 use crate::queue::machine::Machine;
 use crate::types::{Fence, JobId, WorkerId};
 
@@ -27,23 +27,23 @@ impl Machine {
         if worker.intake != intake {
             self.registry.put(Worker { intake, ..(*worker).clone() });
             let (worker, intake) = (Some(worker.id.clone()), Some(intake));
-            self.note(Change { worker, intake, ..Change::new(What::WorkerChanged) });
+            self.record_change(Change { worker, intake, ..Change::new(What::WorkerChanged) });
         }
         WorkerOutcome::Changed { running }
     }
 
     /// Records the running attempt's progress, clamping values that are out of range.
-    pub(in crate::queue) fn note_progress(&mut self, report: &ProgressReport) -> UpdateOutcome {
+    pub(in crate::queue) fn apply_progress(&mut self, report: &ProgressReport) -> UpdateOutcome {
         if let Some(rejection) = self.rejection_unless_running(report.job, report.fence) {
             return rejection;
         }
         let progress = Progress {
             percent: report.percent.min(PERCENT_MAX),
-            note: cut(&report.note, NOTE_BYTES_MAX).into(),
+            note: truncate(&report.note, NOTE_BYTES_MAX).into(),
             at_ms: self.wall(),
         };
         let reported = Said { percent: progress.percent, note: progress.note.clone() };
-        self.change(report.job, |job| {
+        self.change_job(report.job, |job| {
             job.with_extra(|extra| extra.progress = Some(Box::new(progress)));
         });
         self.record_progress(report.job, reported);

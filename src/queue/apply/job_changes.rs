@@ -2,7 +2,7 @@
 
 use crate::jobs::change::{CHANGE_ERROR_BYTES_MAX, Change, What};
 use crate::jobs::job::Status;
-use crate::queue::job::{Job, cut};
+use crate::queue::job::{Job, truncate};
 
 /// The part of a job's earlier state that the comparison needs.
 #[derive(Clone, Copy, Debug)]
@@ -13,12 +13,12 @@ pub(in crate::queue) struct PriorState {
 }
 
 impl PriorState {
-    pub(in crate::queue) fn of(job: &Job) -> Self {
+    pub(in crate::queue) fn from_job(job: &Job) -> Self {
         Self { status: job.status, attempt: job.attempt, was_held: job.is_held() }
     }
 
     /// Compares this earlier state with `job`, and returns any user-visible change.
-    pub(in crate::queue) fn change(self, job: &Job) -> Option<Change> {
+    pub(in crate::queue) fn diff(self, job: &Job) -> Option<Change> {
         let what = match (self.status, job.status) {
             (Status::Pending, Status::Pending) if self.was_held && !job.is_held() => What::Due,
             (Status::Pending, Status::Running) => What::Assigned,
@@ -36,14 +36,14 @@ impl PriorState {
                 Status::Completed | Status::Failed | Status::Cancelled,
             ) => return None,
         };
-        let mut change = of_job(what, job);
+        let mut change = job_change(what, job);
         change.attempt = Some(if what == What::Retrying { self.attempt } else { job.attempt });
         let ran = self.status == Status::Running || job.status == Status::Running;
         if let Some(run) = job.run.as_ref().filter(|_| ran) {
             change.worker = Some(run.worker.clone());
             change.fence = Some(run.fence);
         }
-        let error = |text: &str| Some(Box::from(cut(text, CHANGE_ERROR_BYTES_MAX)));
+        let error = |text: &str| Some(Box::from(truncate(text, CHANGE_ERROR_BYTES_MAX)));
         if let Some(ending) = &job.ending {
             change.exit_code = ending.exit_code;
             change.error = ending.error.as_deref().and_then(error);
@@ -58,7 +58,7 @@ impl PriorState {
 }
 
 /// Creates a change with a job's common fields.
-pub(in crate::queue) fn of_job(what: What, job: &Job) -> Change {
+pub(in crate::queue) fn job_change(what: What, job: &Job) -> Change {
     Change {
         job: Some(job.id),
         queue: Some(job.queue.clone()),

@@ -11,7 +11,7 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::phrases::{CANCELLED, REPLACED, UNSTARTED};
-use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints;
+use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints_end;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::results::split_output;
@@ -86,10 +86,10 @@ impl Machine {
             let body = body.here().expect("a newly packed body is in memory");
             job::job_content(&new.queue, kind, &body, options.map(|it| &**it))
         };
-        match self.content(new.id) {
+        match self.content_hash(new.id) {
             Some(known) if known == content => {
                 if is_planted(Bug::SubmitTwice) && self.jobs.contains_key(&new.id) {
-                    self.change(new.id, |job| {
+                    self.change_job(new.id, |job| {
                         (job.status, job.attempt) = (Status::Pending, 1);
                         (job.run, job.ending) = (None, None);
                     });
@@ -99,7 +99,7 @@ impl Machine {
             Some(_) => return SubmitOutcome::AlreadyExists,
             None => {}
         }
-        let replaced = match options.map_or(Ok([None; 2]), |it| self.to_replace(new, it)) {
+        let replaced = match options.map_or(Ok([None; 2]), |it| self.jobs_to_replace(new, it)) {
             Ok(replaced) => replaced,
             Err(outcome) => return outcome,
         };
@@ -112,7 +112,7 @@ impl Machine {
         if self.is_draining(&new.queue) {
             return SubmitOutcome::Draining;
         }
-        if let Some(fault) = self.size_fault(new) {
+        if let Some(fault) = self.size_limit_error(new) {
             return SubmitOutcome::Invalid(fault);
         }
         let tied = options.filter(|options| options.is_tied());
@@ -124,7 +124,7 @@ impl Machine {
         // The new job can no longer be rejected, so it is now safe to cancel the old jobs.
         for old in replaced.into_iter().flatten() {
             let reason = format!("{REPLACED}{}", new.id);
-            self.end(old, End::decided(Status::Cancelled, &reason), events);
+            self.finish_job(old, End::decided(Status::Cancelled, &reason), events);
         }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
@@ -140,14 +140,14 @@ impl Machine {
             kind,
             run: None,
             ending: None,
-            extra: options.map(|options| Arc::new(self.extra_of(options, resolved))),
+            extra: options.map(|options| Arc::new(self.new_extra(options, resolved))),
         };
         job.choose_line(self.level);
         if job.group().is_some() {
-            self.share_extra(&mut job);
+            self.share_options(&mut job);
         }
         self.lock_for_duration(&job);
-        self.note_submitted(&job);
+        self.record_submitted(&job);
         self.insert(job);
         self.summarize_line_of(new.id, sequence);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();
@@ -174,7 +174,7 @@ impl Machine {
     }
 
     /// Builds a new job's `Extra`, converting its options to absolute times.
-    fn extra_of(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
+    fn new_extra(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
         let start_ms = options.start_ms(self.wall()).map(|at| self.calendar.to_log(at));
         let (held_ms, expires_ms) = self.hold_until(start_ms, options);
         Extra {
@@ -200,13 +200,13 @@ impl Machine {
         for (position, pair) in positions.zip(pairs.iter()) {
             let Some(job) = self.jobs.get(&pair.job) else { continue };
             let fence = Fence::new(self.applied, position);
-            let Some(run) = self.run(job, pair, fence) else { continue };
+            let Some(run) = self.validate_assignment(job, pair, fence) else { continue };
             let deadline_ms = self.deadline_of(job, &run);
             let lease_ms = self.longer_lease_ms(job, 0);
             let size = job.size();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
             if self.needs_restart(job) {
-                self.end(pair.job, stale_checkpoints(pair.job), events);
+                self.finish_job(pair.job, stale_checkpoints_end(pair.job), events);
                 continue;
             }
             if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
@@ -218,7 +218,7 @@ impl Machine {
                 job: pair.job,
                 fence: run.fence,
             });
-            self.change(pair.job, |job| {
+            self.change_job(pair.job, |job| {
                 job.status = Status::Running;
                 job.run = Some(Arc::new(run));
                 if let Some(extra) = &job.extra {
@@ -256,29 +256,29 @@ impl Machine {
     }
 
     /// Returns the assignment for a pair, if it is still valid.
-    fn run(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
+    fn validate_assignment(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
         let worker = self.registry.get(&pair.worker)?;
         let class = job.class();
         let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
             && self.is_worker_free(worker)
-            && self.serves(worker, job)
+            && self.accepts_job(worker, job)
             && self.has_room(worker, &job.size())
-            && (!job.is_suspect() || self.indexes.suspects().on(worker).is_none())
-            && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
-            && !self.is_held_for_bulk(&job.queue)
+            && (!job.is_suspect() || self.indexes.suspects().on_worker(worker).is_none())
+            && self.indexes.queue_with_rules(&job.queue).is_none_or(|it| it.room(self.now) > 0)
+            && !self.is_blocked_by_bulk(&job.queue)
             && self.group_admits(job);
         fits.then(|| Run {
             worker: worker.id.clone(),
             incarnation: worker.incarnation,
             fence,
             started_ms: self.wall(),
-            chosen: self.chosen(worker, &class),
+            chosen: self.assignment_state(worker, &class),
         })
     }
 
     /// Applies a worker's report, if the report is for the job's running attempt.
-    pub(in crate::queue) fn report(
+    pub(in crate::queue) fn apply_report(
         &mut self,
         update: &StatusUpdate,
         next: NextStep,
@@ -292,11 +292,11 @@ impl Machine {
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;
         if current && is_open && next.is_release() {
-            events.extend(withdrawn(job));
+            events.extend(withdrawal_event(job));
             if next == NextStep::Unstarted {
                 self.requeue(update.job, Some(UNSTARTED.text()), None);
             } else {
-                self.wait_again(update.job, update.verdict.error.as_deref(), events);
+                self.requeue_released(update.job, update.verdict.error.as_deref(), events);
                 self.keep_late_report(update);
             }
             return UpdateOutcome::Applied;
@@ -306,7 +306,7 @@ impl Machine {
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
             self.keep_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
             if let Some(kept) = kept {
-                self.note_cron_output(update.job, kept.output);
+                self.record_cron_output(update.job, kept.output);
             }
             return UpdateOutcome::Applied;
         }
@@ -338,10 +338,10 @@ impl Machine {
             Status::Cancelled => return CancelOutcome::Cancelled,
             Status::Completed | Status::Failed => return CancelOutcome::Ended(job.status),
         };
-        events.extend(withdrawn(job));
+        events.extend(withdrawal_event(job));
         let by = self.by.as_ref().map_or(String::new(), |by| format!(", by {}", by.name));
         self.begin_stop(id);
-        self.end(
+        self.finish_job(
             id,
             End::decided(Status::Cancelled, &format!("{CANCELLED}{activity}{by}")),
             events,
@@ -351,7 +351,7 @@ impl Machine {
 }
 
 /// Returns the event that tells the worker to stop a running job.
-pub(in crate::queue) fn withdrawn(job: &Job) -> Option<Event> {
+pub(in crate::queue) fn withdrawal_event(job: &Job) -> Option<Event> {
     let run = job.run.as_ref().filter(|_| job.status == Status::Running)?;
     Some(Event::Withdrawn {
         worker: run.worker.clone(),

@@ -15,11 +15,11 @@ impl Machine {
     ) -> Self {
         let (mut predicted, mut events) = (self.clone(), Vec::new());
         predicted.now = self.now.max(now);
-        predicted.fire(&mut events);
+        predicted.fire_timers(&mut events);
         for report in reports {
-            predicted.report(report, NextStep::Usual, &mut events);
+            predicted.apply_report(report, NextStep::Usual, &mut events);
         }
-        predicted.settle(&mut events);
+        predicted.process_notifications(&mut events);
         predicted
     }
 }

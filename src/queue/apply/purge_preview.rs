@@ -45,13 +45,13 @@ impl Machine {
         if let Some(queue) = queue {
             self.indexes.touch(queue);
         }
-        self.retain(0);
+        self.enforce_retention(0);
         // These records would only take memory.
         self.changes.clear();
         self.forgotten = ForgottenIds::default();
         let next_check = queue.and_then(|queue| self.rules(queue)?.retain?.wakes_ms);
         next_check.is_none_or(|at| at > self.now)
-            && self.beyond_limits().is_none()
+            && self.oldest_over_limits().is_none()
             && !self.has_inputs_to_release()
     }
 }

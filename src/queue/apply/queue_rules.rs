@@ -13,7 +13,7 @@ impl Machine {
     pub(in crate::queue) fn count_start(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if self.level >= Level::GROUPS {
-            let reach = || self.registry.get(worker).map(|it| self.registry.reach(it));
+            let reach = || self.registry.get(worker).map(|it| self.registry.lane_scope(it));
             self.indexes.take_turn(job, || reach().unwrap_or_default());
         }
         if self.rules(&job.queue).is_some_and(|rules| rules.rate.is_some()) {
@@ -33,10 +33,10 @@ impl Machine {
         name: &QueueName,
         change: QueueChange,
     ) -> QueueOutcome {
-        if let Some(rejection) = self.rejection_of_rule(name, change.fault()) {
+        if let Some(rejection) = self.rule_rejection(name, change.fault()) {
             return rejection;
         }
-        let (now, next_ending) = (self.now, self.next_ending);
+        let (now, next_ending) = (self.now, self.next_finish_order);
         let is_date = matches!(change, QueueChange::Pause | QueueChange::Drain);
         let now = if is_date { self.wall() } else { now };
         let keeps_last_start = self.level >= Level::ORDERING && !is_planted(Bug::RateRestarts);
@@ -50,11 +50,11 @@ impl Machine {
         if matches!(change, QueueChange::Retain(Some(_))) {
             self.indexes.touch(name);
         }
-        self.queue_changed(name, Some(change))
+        self.record_queue_change(name, Some(change))
     }
 
     /// Rejects a rule that is invalid, or that would give too many queues rules.
-    pub(super) fn rejection_of_rule(
+    pub(super) fn rule_rejection(
         &self,
         name: &QueueName,
         fault: Option<String>,
@@ -65,13 +65,13 @@ impl Machine {
 
     /// Notifies watchers of a rule change, and returns the queue's counts. `change` is `None` for a
     /// rule for groups, because released clients cannot decode another kind of [`QueueChange`].
-    pub(super) fn queue_changed(
+    pub(super) fn record_queue_change(
         &mut self,
         name: &QueueName,
         change: Option<QueueChange>,
     ) -> QueueOutcome {
         let (queue, rule) = (Some(name.clone()), change.map(Box::new));
-        self.note(Change { queue, rule, ..Change::new(What::QueueChanged) });
+        self.record_change(Change { queue, rule, ..Change::new(What::QueueChanged) });
         let queue = self.indexes.queues().get(name);
         let (pending, running) =
             queue.map_or((0, 0), |queue| (queue.counts.pending(), queue.reported_running()));

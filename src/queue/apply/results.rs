@@ -21,7 +21,7 @@ use crate::jobs::job::{OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::queue::index::relations::InputUse;
 use crate::queue::index::results::Results;
-use crate::queue::index::sorted_map::lowest;
+use crate::queue::index::sorted_map::min_of_options;
 use crate::queue::job::{Ending, Job};
 use crate::queue::kept_output::KeptOutput;
 use crate::queue::machine::Machine;
@@ -39,9 +39,9 @@ pub(in crate::queue) struct ReaderState {
 
 impl ReaderState {
     #[inline]
-    pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
+    pub(in crate::queue) fn from_job(job: &Job) -> Option<Self> {
         job.extra.as_ref()?;
-        let (usage, array) = (InputUse::of(job), job.spare_of());
+        let (usage, array) = (InputUse::from_job(job), job.spare_of());
         let (retained_for, is_spare) = (array.or(job.retained_for()), array.is_some());
         let has_state = usage != InputUse::Done || retained_for.is_some() || job.is_array();
         has_state.then_some(Self { usage, retained_for, is_spare })
@@ -81,7 +81,7 @@ pub(super) fn split_output<'a>(
     if job.options().keep_output.is_none() || update.verdict.fits(limit.min(OUTPUT_BYTES_MAX)) {
         return (Cow::Borrowed(update), None);
     }
-    let kept = update.verdict.clone().fitted(limit);
+    let kept = update.verdict.clone().truncated_to(limit);
     let mut update = StatusUpdate { verdict: kept.clone(), ..update.clone() };
     if kept.output.len() > OUTPUT_BYTES_MAX {
         let verdict = &mut update.verdict;
@@ -99,21 +99,21 @@ impl Machine {
         }
         let Some(job) = self.jobs.get(&id).filter(|_| self.level >= Level::RESULTS) else { return };
         let output = if job.status == Status::Pending {
-            let kept = verdict.clone().fitted(job.options().output_limit());
+            let kept = verdict.clone().truncated_to(job.options().output_limit());
             self.retry_output(&kept.output, &kept.layout, kept.output_cut)
         } else if is_large && job.options().keep_output.is_some() {
             KeptOutput::new(&verdict.output, &verdict.layout, verdict.output_cut)
         } else {
             return;
         };
-        self.change(id, |job| job.with_extra(|extra| extra.output = Some(Arc::new(output))));
+        self.change_job(id, |job| job.with_extra(|extra| extra.output = Some(Arc::new(output))));
     }
 
     /// Returns the output that a finished job shows after a manual retry.
     pub(super) fn output_after_retry(&self, job: &Job) -> Option<Arc<KeptOutput>> {
         if let Some(output) = job.extra.as_ref().and_then(|extra| extra.output.as_ref()) {
             let has_room = self.has_room_for_retry_output(output.bytes.len());
-            return Some(if has_room { Arc::clone(output) } else { Arc::new(omitted()) });
+            return Some(if has_room { Arc::clone(output) } else { Arc::new(omitted_output()) });
         }
         let has_output = |it: &&Ending| self.level >= Level::RESULTS && !it.output().is_empty();
         let ending = job.ending.as_deref().filter(has_output)?;
@@ -124,7 +124,7 @@ impl Machine {
     fn retry_output(&self, output: &Bytes, layout: &Layout, is_cut: bool) -> KeptOutput {
         match self.has_room_for_retry_output(output.len()) {
             true => KeptOutput::new(output, layout, is_cut),
-            false => omitted(),
+            false => omitted_output(),
         }
     }
 
@@ -142,7 +142,8 @@ impl Machine {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
         let unfinished = self.reader_of(job, InputUse::Unfinished);
-        let failed = || self.reader_of(job, InputUse::Failed).filter(|_| self.keeps_for_retries());
+        let failed =
+            || self.reader_of(job, InputUse::Failed).filter(|_| self.keeps_inputs_for_retries());
         let Some(reader) = unfinished.or_else(failed) else { return false };
         if self.indexes.results().can_retain(job, &self.limits) {
             self.set_retained_for(id, Some(reader));
@@ -155,13 +156,14 @@ impl Machine {
     }
 
     /// Returns whether failed jobs keep their inputs.
-    fn keeps_for_retries(&self) -> bool {
+    fn keeps_inputs_for_retries(&self) -> bool {
         self.level >= Level::RESILIENCE
     }
 
     /// Returns whether retention spares a job's inputs, as far as the budget allows.
     pub(crate) fn keeps_inputs_of(&self, job: &Job) -> bool {
-        job.is_reader() || InputUse::of(job) == InputUse::Failed && self.keeps_for_retries()
+        job.is_reader()
+            || InputUse::from_job(job) == InputUse::Failed && self.keeps_inputs_for_retries()
     }
 
     /// Returns a job with this use that has `job`, or the array of `job`, as an input.
@@ -174,14 +176,15 @@ impl Machine {
     fn direct_reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
         let callback = callback.filter(|it| {
-            it.sequence < job.sequence && it.members().is_some() && InputUse::of(it) == usage
+            it.sequence < job.sequence && it.members().is_some() && InputUse::from_job(it) == usage
         });
         callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job, usage))
     }
 
     /// Returns a job that is retained for a failed reader.
     fn evictable_input(&self) -> Option<&Arc<Job>> {
-        let reader = self.relations.first_failed_reader().filter(|_| self.keeps_for_retries())?;
+        let reader =
+            self.relations.first_failed_reader().filter(|_| self.keeps_inputs_for_retries())?;
         self.jobs.get(&self.indexes.results().first_retained_for(reader)?)
     }
 
@@ -193,7 +196,7 @@ impl Machine {
         if let reader @ Some(_) = self.reader_of(job, InputUse::Unfinished) {
             self.set_retained_for(id, reader);
         } else {
-            self.forget(id);
+            self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
         }
         true
@@ -201,8 +204,9 @@ impl Machine {
 
     /// Returns a reader that no longer needs the jobs that are retained for it.
     fn finished_reader(&self) -> Option<JobId> {
-        let failed = self.relations.first_failed_reader().filter(|_| !self.keeps_for_retries());
-        lowest(failed, self.relations.first_finished_reader())
+        let failed =
+            self.relations.first_failed_reader().filter(|_| !self.keeps_inputs_for_retries());
+        min_of_options(failed, self.relations.first_finished_reader())
     }
 
     /// Returns whether [`Machine::release_retained`] has work to do.
@@ -229,11 +233,13 @@ impl Machine {
     }
 
     pub(in crate::queue) fn set_retained_for(&mut self, id: JobId, reader: Option<JobId>) {
-        self.change(id, |job| job.with_extra(|extra| extra.retained_for = reader.map(Box::new)));
+        self.change_job(id, |job| {
+            job.with_extra(|extra| extra.retained_for = reader.map(Box::new))
+        });
     }
 
     /// Updates the indexes of related jobs after a job was added, changed or purged.
-    pub(in crate::queue) fn reader_state_changed(
+    pub(in crate::queue) fn on_reader_state_change(
         &mut self,
         id: JobId,
         before: Option<ReaderState>,
@@ -242,7 +248,8 @@ impl Machine {
         let readers = [before, now].into_iter().flatten().filter_map(|state| state.retained_for);
         for reader in readers.chain([id]) {
             let has_retained = self.indexes.results().first_retained_for(reader).is_some();
-            let usage = || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::of(job));
+            let usage =
+                || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::from_job(job));
             self.relations.set_reader(reader, has_retained.then(usage));
             self.relations.set_has_orphans(reader, self.has_orphaned_spares(reader));
         }
@@ -250,6 +257,6 @@ impl Machine {
 }
 
 /// Returns the marker for output that was not kept.
-fn omitted() -> KeptOutput {
+fn omitted_output() -> KeptOutput {
     KeptOutput::new(&Bytes::new(), &Layout::NONE, true)
 }

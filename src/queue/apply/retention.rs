@@ -6,7 +6,7 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::RULE_KEEPS_MS;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::index::purged_ids::Forgotten;
-use crate::queue::index::sorted_map::{Ordered, lowest};
+use crate::queue::index::sorted_map::{Ordered, min_of_options};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::memo::Memo;
@@ -16,7 +16,7 @@ use crate::types::{JobId, Level, Millis, QueueName};
 /// Base limit on the jobs and ids that one entry purges. Each job that finishes in the entry raises
 /// the limit by two. An entry's cost therefore depends only on its size, yet purging outpaces
 /// finishing. When a limit is lowered, the excess is purged over several entries.
-pub(in crate::queue) const FORGOTTEN_PER_ENTRY_MAX: usize = 64;
+pub(in crate::queue) const PURGED_PER_ENTRY_MAX: usize = 64;
 
 /// An idle cluster may keep this many expired ids, and as many expired unique keys. They are not
 /// worth a write, and later entries drop them.
@@ -58,15 +58,15 @@ impl Limits {
 impl Machine {
     /// Enforces the retention limits after an entry. `ended` counts the jobs that the entry
     /// finished.
-    pub(in crate::queue) fn retain(&mut self, ended: usize) {
-        let most = FORGOTTEN_PER_ENTRY_MAX.saturating_add(ended.saturating_mul(2));
+    pub(in crate::queue) fn enforce_retention(&mut self, ended: usize) {
+        let most = PURGED_PER_ENTRY_MAX.saturating_add(ended.saturating_mul(2));
         self.release_retained(most);
         for _ in 0..most {
-            if !self.forget_oldest() {
+            if !self.purge_oldest() {
                 break;
             }
         }
-        self.retain_by_rules(most);
+        self.enforce_retention_rules(most);
         let oldest = self.indexes.finished().get_min();
         let oldest = oldest.and_then(|(order, id)| Some((*order, self.finished_ms(*order, *id)?)));
         self.oldest_finished = Memo(oldest);
@@ -87,13 +87,13 @@ impl Machine {
     pub(super) fn cleanup_ms(&self) -> Option<Millis> {
         let ids = self.forgotten.first_expiry_beyond(EXPIRED_KEPT_MAX);
         let keys = self.uniques.first_expiry_beyond(EXPIRED_KEPT_MAX);
-        let first = lowest(ids, keys)?;
+        let first = min_of_options(ids, keys)?;
         Some(Millis(first.0.saturating_add(CLEANUP_DELAY_MS)))
     }
 
     /// Purges the oldest finished job if a limit requires it. Returns whether it did.
-    fn forget_oldest(&mut self) -> bool {
-        let Some((id, is_dead)) = self.beyond_limits() else { return false };
+    fn purge_oldest(&mut self) -> bool {
+        let Some((id, is_dead)) = self.oldest_over_limits() else { return false };
         self.expire_job(id, is_dead);
         true
     }
@@ -101,7 +101,7 @@ impl Machine {
     /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
     fn expire_job(&mut self, id: JobId, is_dead: bool) {
         if !self.retain_for_reader(id) && !self.retain_as_spare(id) {
-            self.forget(id);
+            self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
         }
     }
@@ -112,7 +112,7 @@ impl Machine {
     }
 
     /// Returns the oldest job beyond the cluster's limits. The flag is `true` for a failed job.
-    pub(in crate::queue) fn beyond_limits(&self) -> Option<(JobId, bool)> {
+    pub(in crate::queue) fn oldest_over_limits(&self) -> Option<(JobId, bool)> {
         let (limits, indexes) = (&self.limits, &self.indexes);
         // Below `Level::ORDERING`, payloads on disk also count toward the memory share.
         let is_exact = self.level >= Level::ORDERING;
@@ -121,7 +121,7 @@ impl Machine {
             bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
         };
         let is_too_old =
-            |order, at| self.now > self.ages_out(order, at, limits.finished_age_ms_max);
+            |order, at| self.now > self.ages_out_at(order, at, limits.finished_age_ms_max);
         if let Some((order, id)) = indexes.finished().get_min()
             && (indexes.finished().len() as u64 > limits.finished_count_max
                 || is_too_much(
@@ -136,7 +136,7 @@ impl Machine {
         let (_, id) = indexes.dead().get_min()?;
         let is_beyond =
             is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max)
-                || self.ended_before(*id, limits.dead_age_ms_max);
+                || self.is_older_than(*id, limits.dead_age_ms_max);
         is_beyond.then_some((*id, true))
     }
 
@@ -159,8 +159,8 @@ impl Machine {
             (self.indexes.finished_memory_bytes(), self.indexes.dead_memory_bytes());
         let memory = |job: &Job| job.weight() - job.stored_bytes();
         let mut named =
-            self.first_beyond(self.indexes.finished(), finished_now, finished, max, memory);
-        named.extend(self.first_beyond(self.indexes.dead(), dead_now, dead, max, memory));
+            self.jobs_over_limit(self.indexes.finished(), finished_now, finished, max, memory);
+        named.extend(self.jobs_over_limit(self.indexes.dead(), dead_now, dead, max, memory));
         named
     }
 
@@ -169,10 +169,10 @@ impl Machine {
     #[must_use]
     pub fn finished_beyond(&self, bytes: u64, max: usize) -> Vec<JobId> {
         let finished = self.indexes.finished();
-        self.first_beyond(finished, self.indexes.finished_bytes(), bytes, max, Job::weight)
+        self.jobs_over_limit(finished, self.indexes.finished_bytes(), bytes, max, Job::weight)
     }
 
-    fn first_beyond(
+    fn jobs_over_limit(
         &self,
         ended: &Ordered<u64, JobId>,
         mut left: u64,
@@ -194,17 +194,17 @@ impl Machine {
 
     /// Enforces the retention rules of the queues that this entry touched. Purges at most `most`
     /// jobs.
-    fn retain_by_rules(&mut self, mut most: usize) {
+    fn enforce_retention_rules(&mut self, mut most: usize) {
         let mut scans = SCANNED_PER_ENTRY_MAX;
         for name in self.indexes.take_touched() {
             self.build_retention_index(&name, &mut scans);
-            while most > 0 && self.forget_by_rule(&name) {
+            while most > 0 && self.purge_by_rule(&name) {
                 most -= 1;
             }
-            let Some(retaining) = self.retaining(&name) else { continue };
+            let Some(retaining) = self.retention_state(&name) else { continue };
             let wakes_ms = self.next_check(&name, &retaining);
             if wakes_ms != retaining.wakes_ms {
-                self.change_retaining(&name, |it| it.wakes_ms = wakes_ms);
+                self.change_retention_state(&name, |it| it.wakes_ms = wakes_ms);
             }
         }
         // Purging a batch member may have marked its callback's queue as touched. No job finished
@@ -212,11 +212,11 @@ impl Machine {
         self.indexes.take_touched();
     }
 
-    fn retaining(&self, name: &QueueName) -> Option<Retaining> {
+    fn retention_state(&self, name: &QueueName) -> Option<Retaining> {
         self.rules(name).and_then(|rules| rules.retain)
     }
 
-    fn change_retaining(&mut self, name: &QueueName, change: impl FnOnce(&mut Retaining)) {
+    fn change_retention_state(&mut self, name: &QueueName, change: impl FnOnce(&mut Retaining)) {
         self.indexes.change_rules(name, |rules| {
             if let Some(retaining) = &mut rules.retain {
                 change(retaining);
@@ -225,14 +225,14 @@ impl Machine {
     }
 
     /// Handles the timer of a queue's retention rule.
-    pub(in crate::queue) fn retention_timer_fired(&mut self, name: &QueueName) {
-        self.change_retaining(name, |it| it.wakes_ms = None);
+    pub(in crate::queue) fn on_retention_timer(&mut self, name: &QueueName) {
+        self.change_retention_state(name, |it| it.wakes_ms = None);
         self.indexes.touch(name);
     }
 
     /// Indexes the jobs that finished before the queue had a retention rule, in finish order.
     fn build_retention_index(&mut self, name: &QueueName, scans: &mut usize) {
-        let Some(Retaining { mut scanned, until, .. }) = self.retaining(name) else { return };
+        let Some(Retaining { mut scanned, until, .. }) = self.retention_state(name) else { return };
         if scanned == until {
             return;
         }
@@ -252,7 +252,7 @@ impl Machine {
                 self.indexes.book(job);
             }
         }
-        self.change_retaining(name, |it| it.scanned = scanned);
+        self.change_retention_state(name, |it| it.scanned = scanned);
     }
 
     /// Returns whether a queue's retention index contains all of the queue's finished jobs.
@@ -262,15 +262,15 @@ impl Machine {
     }
 
     /// Purges a queue's oldest finished job if its rule requires it. Returns whether it did.
-    fn forget_by_rule(&mut self, name: &QueueName) -> bool {
-        let Some((id, is_dead)) = self.beyond_rule(name) else { return false };
+    fn purge_by_rule(&mut self, name: &QueueName) -> bool {
+        let Some((id, is_dead)) = self.oldest_over_rule(name) else { return false };
         self.expire_job(id, is_dead);
         true
     }
 
     /// Returns a job that the queue's rule no longer retains. The flag is `true` for a failed job.
-    fn beyond_rule(&self, name: &QueueName) -> Option<(JobId, bool)> {
-        let Retaining { rule, scanned, until, .. } = self.retaining(name)?;
+    fn oldest_over_rule(&self, name: &QueueName) -> Option<(JobId, bool)> {
+        let Retaining { rule, scanned, until, .. } = self.retention_state(name)?;
         let counts = self.purgeable_counts(name)?;
         let book = self.indexes.ended(name)?;
         let halves = [
@@ -282,16 +282,17 @@ impl Machine {
             // An incomplete index may not start with the queue's oldest job.
             let is_first = *order < scanned || scanned == until;
             let is_beyond = is_first && count_max.is_some_and(|most| count > most)
-                || age_ms_max.is_some_and(|age_ms| self.ended_before(*id, age_ms));
+                || age_ms_max.is_some_and(|age_ms| self.is_older_than(*id, age_ms));
             let ending = self.jobs.get(id)?.ending.as_ref()?;
-            let is_spared = self.now <= self.outlives(*order, ending.finished_ms, RULE_KEEPS_MS);
+            let is_spared =
+                self.now <= self.older_than_at(*order, ending.finished_ms, RULE_KEEPS_MS);
             (is_beyond && !is_spared).then_some((*id, is_dead))
         })
     }
 
     /// Returns when to check a queue's rule next. Returns the current time if work remains.
     fn next_check(&self, name: &QueueName, retaining: &Retaining) -> Option<Millis> {
-        if !retaining.is_whole() || self.beyond_rule(name).is_some() {
+        if !retaining.is_whole() || self.oldest_over_rule(name).is_some() {
             return Some(self.now);
         }
         let counts = self.purgeable_counts(name)?;
@@ -307,8 +308,8 @@ impl Machine {
             let is_one_too_many = count_max.is_some_and(|most| count > most);
             let (order, at) = (ending.order, ending.finished_ms);
             let kept_until = match is_one_too_many {
-                true => self.outlives(order, at, RULE_KEEPS_MS),
-                false => self.ages_out(order, at, age_ms?.max(RULE_KEEPS_MS)),
+                true => self.older_than_at(order, at, RULE_KEEPS_MS),
+                false => self.ages_out_at(order, at, age_ms?.max(RULE_KEEPS_MS)),
             };
             Some(Millis(kept_until.0.saturating_add(1)))
         });
@@ -316,31 +317,32 @@ impl Machine {
     }
 
     /// Returns whether a job finished more than `age_ms` ago.
-    fn ended_before(&self, id: JobId, age_ms: u64) -> bool {
+    fn is_older_than(&self, id: JobId, age_ms: u64) -> bool {
         let ending = self.jobs.get(&id).and_then(|job| job.ending.as_ref());
-        ending.is_some_and(|it| self.now > self.ages_out(it.order, it.finished_ms, age_ms))
+        ending.is_some_and(|it| self.now > self.ages_out_at(it.order, it.finished_ms, age_ms))
     }
 
     /// Purges a finished job, and remembers its id for a while.
     ///
     /// # Panics
     /// Panics if the job does not exist or was already purged.
-    pub(in crate::queue) fn forget(&mut self, id: JobId) {
+    pub(in crate::queue) fn purge_finished(&mut self, id: JobId) {
         self.forget_since(id, self.now);
     }
 
-    /// Like [`Machine::forget`], but the time for which the id is remembered starts at `since`.
+    /// Like [`Machine::purge_finished`], but the time for which the id is remembered starts at
+    /// `since`.
     pub(super) fn forget_since(&mut self, id: JobId, since: Millis) {
         let expires_ms = Millis(since.0.saturating_add(self.limits.id_kept_ms));
         let job = self.jobs.remove(&id).expect("the job being purged exists");
-        self.note_forgotten(&job);
+        self.record_purged(&job);
         self.indexes.leave(&job);
         self.submissions.remove(&job);
         if job.extra.is_some() {
             self.relations.remove(&job);
         }
-        if let state @ Some(_) = ReaderState::of(&job) {
-            self.reader_state_changed(id, state, None);
+        if let state @ Some(_) = ReaderState::from_job(&job) {
+            self.on_reader_state_change(id, state, None);
         }
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
-use crate::jobs::dependencies::workflow::purged_input;
+use crate::jobs::dependencies::workflow::purged_input_error;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
@@ -12,7 +12,7 @@ use crate::phrases::{GIVEN_BACK, INTERRUPTED, OUTCOME_UNKNOWN, PREREQUISITE, WRO
 use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::digest::Fold;
 use crate::queue::index::groups::Group;
-use crate::queue::job::{End, Job, cut};
+use crate::queue::job::{End, Job, truncate};
 use crate::queue::job_extra::{PAST_ERROR_BYTES_MAX, Past};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -20,7 +20,7 @@ use crate::types::{Fence, JobId, Level, Millis};
 
 /// Jitter adds up to a quarter of the delay, to spread out the retries of jobs that failed
 /// together.
-const JITTER_PART: u64 = 4;
+const JITTER_DIVISOR: u64 = 4;
 
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
@@ -40,7 +40,7 @@ impl Machine {
     ) {
         if end.status != Status::Failed {
             let end = self.reject_stale_result(id, end);
-            return self.end(id, end, events);
+            return self.finish_job(id, end, events);
         }
         let Some(job) = self.jobs.get(&id) else { return };
         let next = next_step(job, &end, next);
@@ -61,12 +61,12 @@ impl Machine {
             self.change_group(&queue, group.as_ref(), |group| group.hold(held));
         }
         if is_over {
-            return self.end(id, end, events);
+            return self.finish_job(id, end, events);
         }
-        self.try_again(id, &end, Some(held));
+        self.requeue_for_retry(id, &end, Some(held));
         if is_free {
             self.postponed.0.insert(id);
-            self.change(id, |job| {
+            self.change_job(id, |job| {
                 job.with_extra(|extra| extra.put_off = put_off + 1);
                 job.with_constraints(|it| {
                     it.timed_retries = it.timed_retries.saturating_add(delay_ms.is_some().into());
@@ -76,11 +76,11 @@ impl Machine {
     }
 
     /// Records a running attempt's note.
-    pub(in crate::queue) fn note_attempt(&mut self, note: &AttemptNote) -> UpdateOutcome {
+    pub(in crate::queue) fn apply_attempt_note(&mut self, note: &AttemptNote) -> UpdateOutcome {
         if let Some(rejection) = self.rejection_unless_running(note.job, note.fence) {
             return rejection;
         }
-        self.change(note.job, |job| {
+        self.change_job(note.job, |job| {
             job.with_constraints(|it| match note.note {
                 Note::Awaits(other) => it.awaits_job = Some(other),
                 Note::Next(next) => it.next_step = next,
@@ -93,13 +93,13 @@ impl Machine {
     /// other jobs and for the rules of its queue.
     pub(in crate::queue) fn run_now(&mut self, id: JobId) -> Result<(), ChangeError> {
         let job = self.pending_job(id, "only a pending job has a delay to skip")?;
-        let is_early = self.start_of(job).is_some_and(|at| at > self.now);
+        let is_early = self.earliest_start(job).is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
         // The TTL counts from the start time, which is now.
         let ttl_ms = job.options().ttl_ms.filter(|_| is_early);
         let expires_ms = ttl_ms.map(|ttl| Millis(self.now.0.saturating_add(ttl)));
         if job.held_ms().is_some() {
-            self.change(id, |job| {
+            self.change_job(id, |job| {
                 job.with_extra(|extra| {
                     extra.held_ms = None;
                     extra.expires_ms = extra.expires_ms.map(|former| expires_ms.unwrap_or(former));
@@ -125,12 +125,17 @@ impl Machine {
 
     /// Requeues a running job for its next attempt. If `held` is set, the job waits until that
     /// time.
-    pub(in crate::queue) fn try_again(&mut self, id: JobId, end: &End, held: Option<Millis>) {
+    pub(in crate::queue) fn requeue_for_retry(
+        &mut self,
+        id: JobId,
+        end: &End,
+        held: Option<Millis>,
+    ) {
         let (now, wall) = (self.now, self.wall());
         let may_be_death = !end.reported && self.level >= Level::RESILIENCE;
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             let end = (end.reported, end.exit_code, end.error.as_deref());
-            let past = past_of(job, end, wall);
+            let past = attempt_record(job, end, wall);
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
             job.with_extra(|extra| {
@@ -145,7 +150,7 @@ impl Machine {
 
     /// Requeues a released job at its old position, for the same attempt. Fails the job instead if
     /// it runs at most once, or if the interruption limit is exceeded. `why` says what happened.
-    pub(in crate::queue) fn wait_again(
+    pub(in crate::queue) fn requeue_released(
         &mut self,
         id: JobId,
         why: Option<&str>,
@@ -153,7 +158,11 @@ impl Machine {
     ) {
         let Some(job) = self.jobs.get(&id) else { return };
         if job.options().is_at_most_once() {
-            return self.end(id, outcome_unknown(why.unwrap_or("its worker gave it back")), events);
+            return self.finish_job(
+                id,
+                outcome_unknown(why.unwrap_or("its worker gave it back")),
+                events,
+            );
         }
         let interrupted = self.interruptions(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {
@@ -166,8 +175,9 @@ impl Machine {
             let reason = with_cause(&INTERRUPTED.with([&times, &limit]), why);
             // Finish the job first. The job's worker may have left, and a departed worker cannot
             // have a running job.
-            self.end(id, End::decided(Status::Failed, &reason), events);
-            return self.change(id, |job| job.with_extra(|extra| extra.interrupted = interrupted));
+            self.finish_job(id, End::decided(Status::Failed, &reason), events);
+            return self
+                .change_job(id, |job| job.with_extra(|extra| extra.interrupted = interrupted));
         }
         self.requeue(id, why, Some(interrupted));
     }
@@ -180,8 +190,8 @@ impl Machine {
         interrupted: Option<u32>,
     ) {
         let (now, error) = (self.wall(), with_cause(GIVEN_BACK.text(), why));
-        self.change(id, |job| {
-            let past = past_of(job, (false, None, Some(&error)), now);
+        self.change_job(id, |job| {
+            let past = attempt_record(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
             job.with_extra(|extra| {
                 extra.remember(past);
@@ -238,7 +248,7 @@ impl Machine {
         }
         for (_, id, _) in outcomes.iter().filter(|(.., it)| *it == RetryOutcome::Retried) {
             if self.level < Level::ORDERING {
-                self.release_again(*id);
+                self.release_retried_callback(*id);
             }
             if restarts || is_planted(Bug::RetryDiscardsSteps) {
                 self.discard_checkpoints(*id);
@@ -259,8 +269,8 @@ impl Machine {
     /// Fails retried jobs, each of which is paired with its purged prerequisite.
     fn fail_orphans(&mut self, orphans: Vec<(JobId, JobId)>, events: &mut Vec<Event>) {
         for (id, prerequisite) in orphans {
-            let reason = purged_input(&format!("{PREREQUISITE}{prerequisite}"), id);
-            self.end(id, End::decided(Status::Failed, &reason), events);
+            let reason = purged_input_error(&format!("{PREREQUISITE}{prerequisite}"), id);
+            self.finish_job(id, End::decided(Status::Failed, &reason), events);
         }
     }
 
@@ -309,7 +319,7 @@ impl Machine {
                 return outcome;
             }
         }
-        self.revive(&job, unmet.unfinished | unmet.failed, ignores_after);
+        self.make_pending(&job, unmet.unfinished | unmet.failed, ignores_after);
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
@@ -325,17 +335,17 @@ impl Machine {
     }
 
     /// Makes a finished job pending again, waiting for the prerequisites in `waits`.
-    fn revive(&mut self, ended: &Job, waits: u64, starts_now: bool) {
+    fn make_pending(&mut self, ended: &Job, waits: u64, starts_now: bool) {
         let keeps_order = self.level >= Level::ORDERING;
         let keeps_start = keeps_order && !starts_now && !is_planted(Bug::RetryStartsEarly);
-        let retried_at = (keeps_order && waits != 0).then_some(self.next_ending);
-        let start_ms = self.start_of(ended).filter(|_| keeps_start);
+        let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
+        let start_ms = self.earliest_start(ended).filter(|_| keeps_start);
         let (held_ms, expires_ms) = self.hold_until(start_ms, ended.options());
         let output = self.output_after_retry(ended);
-        self.change(ended.id, |job| {
+        self.change_job(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
             let end = (ending.reported, ending.exit_code, ending.error.as_deref());
-            let past = past_of(job, end, ending.finished_ms);
+            let past = attempt_record(job, end, ending.finished_ms);
             let used = job.attempt;
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
@@ -381,7 +391,7 @@ impl Machine {
             Some(_) => {
                 // An explicit purge also releases the unique key.
                 self.unlock(id);
-                self.forget(id);
+                self.purge_finished(id);
                 PurgeOutcome::Purged
             }
         }
@@ -394,7 +404,7 @@ fn with_cause(text: &str, cause: Option<&str>) -> String {
 
 /// Returns the ending of an at-most-once job whose attempt ended without a result.
 pub(in crate::queue) fn outcome_unknown(why: &str) -> End {
-    let why = cut(why, PAST_ERROR_BYTES_MAX);
+    let why = truncate(why, PAST_ERROR_BYTES_MAX);
     let reason =
         format!("{OUTCOME_UNKNOWN}{why}; the job runs at most once, so it was not requeued");
     End::decided(Status::Failed, &reason)
@@ -422,12 +432,12 @@ fn backoff_ms(options: &Options, failed: u32, id: JobId, fence: Option<Fence>) -
     let pause = pause.min(options.backoff_max_ms);
     let draw = Fold::new(b'l').id(&id.0).fence(fence.unwrap_or_default()).finish();
     let [draw, ..] = draw.to_le_bytes().map(u64::from);
-    pause + pause / JITTER_PART * draw / 255
+    pause + pause / JITTER_DIVISOR * draw / 255
 }
 
 /// Builds the record of a job's last attempt. `end` is (reported, exit code, error). If the attempt
 /// never started, the record has no worker, because `run` describes the previous attempt.
-fn past_of(job: &Job, end: (bool, Option<i32>, Option<&str>), ended_ms: Millis) -> Past {
+fn attempt_record(job: &Job, end: (bool, Option<i32>, Option<&str>), ended_ms: Millis) -> Past {
     let (reported, exit_code, error) = end;
     let before = job.extra.iter().flat_map(|extra| &extra.past).next_back();
     let began = |fence: Fence| before.is_none_or(|before| before.fence != fence);
@@ -440,7 +450,7 @@ fn past_of(job: &Job, end: (bool, Option<i32>, Option<&str>), ended_ms: Millis) 
         ended_ms,
         reported,
         exit_code,
-        error: Box::from(cut(error.unwrap_or_default(), PAST_ERROR_BYTES_MAX)),
+        error: Box::from(truncate(error.unwrap_or_default(), PAST_ERROR_BYTES_MAX)),
     }
 }
 

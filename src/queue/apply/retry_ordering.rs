@@ -25,7 +25,7 @@ pub(in crate::queue) struct UnmetPrerequisites {
 
 impl Job {
     /// Returns whether this job finished before the prerequisite at `bit` had completed.
-    fn has_missed(&self, bit: usize, prerequisite: JobId) -> bool {
+    fn finished_before_prerequisite(&self, bit: usize, prerequisite: JobId) -> bool {
         // Below `Level::ORDERING`, a prerequisite that failed before the submit is recorded only in
         // the error text.
         let error = self.ending.as_ref().filter(|it| !it.reported).and_then(|it| it.error.as_ref());
@@ -74,7 +74,10 @@ impl Machine {
         for (bit, id) in after.filter(|(bit, _)| unfinished >> bit & 1 == 0) {
             let kept = self.prerequisite(job, id);
             let status = kept.map(|it| it.status).or_else(|| self.forgotten.get(id)?.status);
-            if status.map_or_else(|| job.has_missed(bit, id), |it| it != Status::Completed) {
+            if status.map_or_else(
+                || job.finished_before_prerequisite(bit, id),
+                |it| it != Status::Completed,
+            ) {
                 unmet.failed |= 1 << bit;
                 unmet.purged = unmet.purged.or(kept.is_none().then_some(id));
             }
@@ -106,7 +109,7 @@ impl Machine {
         let awaits_retries = job.options().if_failed() != AfterFailed::Run
             && members.ended_badly() > 0
             && !constraints.has_lost_member;
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             job.with_members(|members| members.released = false);
             job.with_constraints(|it| it.awaits_retries = awaits_retries);
         });
@@ -115,7 +118,7 @@ impl Machine {
 
     /// Lets a pending job start regardless of its prerequisites, its batch and its start time.
     pub(in crate::queue) fn ignore_after(&mut self, id: JobId) {
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             if job.members().is_some_and(|members| !members.released) {
                 job.release_callback(true);
             }
@@ -144,7 +147,7 @@ impl Machine {
                 && (job.members().is_some_and(|members| members.open > 0)
                     || self.stopping_member(job).is_some());
             if waits != 0 {
-                self.change(id, |job| job.with_extra(|extra| extra.waits = waits));
+                self.change_job(id, |job| job.with_extra(|extra| extra.waits = waits));
             }
             if has_unfinished_member {
                 self.reopen_callback(id);
@@ -169,7 +172,7 @@ impl Machine {
                 && !callback.constraints().has_lost_member
         };
         if self.prerequisite(job, id).is_some_and(is_affected) {
-            self.change(id, |callback| {
+            self.change_job(id, |callback| {
                 callback.with_constraints(|it| {
                     (it.has_lost_member, it.awaits_retries) = (true, false);
                 });

@@ -49,11 +49,11 @@ pub(crate) struct StoppingAttempt {
 }
 
 impl StoppingAttempt {
-    fn place(&self) -> Option<Place> {
+    fn unique_key(&self) -> Option<Place> {
         self.key.clone().map(|key| (self.queue.clone(), key))
     }
 
-    fn record(&self) -> u128 {
+    fn digest_hash(&self) -> u128 {
         Fold::new(b's')
             .id(&self.job.0)
             .fence(self.fence)
@@ -104,7 +104,7 @@ impl Stopping {
     }
 
     /// Iterates over the attempts of one worker, the latest deadline first.
-    pub(in crate::queue) fn of_worker(
+    pub(in crate::queue) fn by_worker(
         &self,
         worker: &WorkerId,
     ) -> impl Iterator<Item = &StoppingAttempt> {
@@ -143,17 +143,17 @@ impl Stopping {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 
     fn insert(&mut self, attempt: StoppingAttempt) {
         let job = attempt.job;
-        self.sum.add(attempt.record());
+        self.sum.add(attempt.digest_hash());
         self.by_deadline.insert((attempt.deadline_ms, job), ());
         self.by_worker.insert((attempt.worker.clone(), attempt.deadline_ms, job), ());
         *self.counts.entry((attempt.worker.clone(), attempt.incarnation)).or_default() += 1;
-        self.by_key.extend(attempt.place().map(|place| ((place, job), ())));
+        self.by_key.extend(attempt.unique_key().map(|place| ((place, job), ())));
         self.by_batch.extend(attempt.batch.map(|callback| ((callback, job), ())));
         let former = self.attempts.insert(job, attempt);
         assert!(former.is_none(), "job {job} has two stopping attempts");
@@ -161,14 +161,14 @@ impl Stopping {
 
     fn remove(&mut self, job: JobId) -> Option<StoppingAttempt> {
         let attempt = self.attempts.remove(&job)?;
-        self.sum.take(attempt.record());
+        self.sum.take(attempt.digest_hash());
         self.by_deadline.remove(&(attempt.deadline_ms, job));
         self.by_worker.remove(&(attempt.worker.clone(), attempt.deadline_ms, job));
         let owner = (attempt.worker.clone(), attempt.incarnation);
         if let Some(count @ 2..) = self.counts.remove(&owner) {
             self.counts.insert(owner, count - 1);
         }
-        if let Some(place) = attempt.place() {
+        if let Some(place) = attempt.unique_key() {
             self.by_key.remove(&(place, job));
         }
         if let Some(callback) = attempt.batch {
@@ -283,7 +283,7 @@ impl Machine {
         let Some(attempt) = self.stopping.remove(id) else { return };
         self.leases.remove(id);
         self.allocations.remove(id);
-        self.registry.touch(&attempt.worker);
+        self.registry.invalidate_room(&attempt.worker);
         self.count_stopping(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.
@@ -292,7 +292,8 @@ impl Machine {
                 self.notify_dependents(id, status);
             }
         }
-        if let Some(holder) = attempt.place().and_then(|it| self.uniques.holder(&it, self.now)) {
+        if let Some(holder) = attempt.unique_key().and_then(|it| self.uniques.holder(&it, self.now))
+        {
             self.update_block(holder);
         }
         if let Some(callback) = attempt.batch {
@@ -302,9 +303,9 @@ impl Machine {
     }
 
     /// Ends the stopping attempts of a worker whose incarnation is over, unless they are detached.
-    pub(in crate::queue) fn end_stops_of(&mut self, worker: &WorkerId) {
+    pub(in crate::queue) fn end_worker_stops(&mut self, worker: &WorkerId) {
         let attached =
-            self.stopping.of_worker(worker).filter(|it| self.leases.detachment(it.job).is_none());
+            self.stopping.by_worker(worker).filter(|it| self.leases.detachment(it.job).is_none());
         let attempts = attached.take(ENDED_PER_WORKER_MAX);
         let attempts: Vec<_> = attempts.map(|attempt| (attempt.job, attempt.fence)).collect();
         for (job, fence) in attempts {
@@ -327,7 +328,7 @@ impl Machine {
         let block = (until, self.key_user(job).is_some());
         let constraints = job.constraints();
         if block != (constraints.blocked_until_ms, constraints.awaits_key) {
-            self.change(id, |job| {
+            self.change_job(id, |job| {
                 job.with_constraints(|it| (it.blocked_until_ms, it.awaits_key) = block);
             });
         }

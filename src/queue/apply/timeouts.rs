@@ -11,7 +11,7 @@ use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{DURATION_MS_MAX, Options};
 use crate::phrases::TIMED_OUT;
-use crate::queue::apply::jobs::withdrawn;
+use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -54,7 +54,7 @@ impl Machine {
             return None;
         }
         // Below `Level::RESILIENCE`, a stopping attempt may occupy the slot that this job needs.
-        let slot_free = self.stopping.of_worker(&run.worker).next().map(|it| it.deadline_ms);
+        let slot_free = self.stopping.by_worker(&run.worker).next().map(|it| it.deadline_ms);
         let start =
             slot_free.filter(|_| self.level < Level::RESILIENCE).unwrap_or_default().max(self.now);
         Some(Millis(start.0.saturating_add(allowed_ms)))
@@ -102,7 +102,7 @@ impl Machine {
         let timeout_ms = job.options().timeout_ms.unwrap_or_default();
         let timeout = format_ms(timeout_ms.saturating_add(job.constraints().extension_ms));
         let reason = format!("{TIMED_OUT}{timeout}, and its worker did not report an end");
-        events.extend(withdrawn(job));
+        events.extend(withdrawal_event(job));
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.
         self.begin_stop(id);
@@ -114,7 +114,7 @@ impl Machine {
     pub(in crate::queue) fn allow_late_report(&mut self, id: JobId) {
         let earliest = Millis(self.now.0.saturating_add(LEASE_MS));
         if self.jobs.get(&id).and_then(|job| job.deadline_ms()).is_some_and(|at| at < earliest) {
-            self.change(id, |job| {
+            self.change_job(id, |job| {
                 job.with_constraints(|it| {
                     it.deadline_ms = Some(Millis(earliest.0.saturating_sub(it.extension_ms)));
                 });
@@ -128,7 +128,7 @@ impl Machine {
             return rejection;
         }
         let total_ms = extension.total_ms.min(DURATION_MS_MAX);
-        self.change(extension.job, |job| {
+        self.change_job(extension.job, |job| {
             job.with_constraints(|it| {
                 if it.deadline_ms.is_some() {
                     it.extension_ms = it.extension_ms.max(total_ms);

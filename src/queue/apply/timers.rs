@@ -5,7 +5,7 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::phrases::TTL_EXPIRED;
 use crate::queue::index::jobs::Timer;
-use crate::queue::index::sorted_map::lowest;
+use crate::queue::index::sorted_map::min_of_options;
 use crate::queue::job::End;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Millis};
@@ -20,13 +20,13 @@ impl Machine {
     pub fn next_wake_ms(&self) -> Option<Millis> {
         if self.dependencies.is_due()
             || self.has_inputs_to_release()
-            || self.beyond_limits().is_some()
+            || self.oldest_over_limits().is_some()
         {
             return Some(self.now);
         }
         let timer = self.first_timer().map(|(at, _)| at);
         let others = [self.groups_wake_ms(), self.cleanup_ms(), self.bulk.wake_ms(self.now)];
-        others.into_iter().fold(timer, lowest)
+        others.into_iter().fold(timer, min_of_options)
     }
 
     /// Returns the timer that expires first, and its log time.
@@ -34,30 +34,30 @@ impl Machine {
         let timer = self.indexes.timers().get_min().map(|(timer, ())| timer.clone());
         let date = self.indexes.dates().get_min();
         let date = date.map(|((at, id), ())| (self.calendar.to_log(*at), Timer::Job(*id)));
-        lowest(timer, date)
+        min_of_options(timer, date)
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.
-    pub(in crate::queue) fn fire(&mut self, events: &mut Vec<Event>) {
+    pub(in crate::queue) fn fire_timers(&mut self, events: &mut Vec<Event>) {
         self.wake_groups();
         for _ in 0..FIRED_PER_ENTRY_MAX {
             let Some((_, timer)) = self.first_timer().filter(|(at, _)| *at <= self.now) else {
                 break;
             };
             match timer {
-                Timer::Job(id) => self.wake(id, events),
+                Timer::Job(id) => self.fire_job_timer(id, events),
                 Timer::Queue(name) => {
                     self.indexes.change_rules(&name, |rules| rules.rests = false);
                 }
                 // The jobs are purged after the entry's command, when the other limits are
                 // enforced.
-                Timer::Kept(name) => self.retention_timer_fired(&name),
+                Timer::Kept(name) => self.on_retention_timer(&name),
             }
         }
     }
 
     /// Fires a job's timer.
-    fn wake(&mut self, id: JobId, events: &mut Vec<Event>) {
+    fn fire_job_timer(&mut self, id: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         let is_due = |at: Option<Millis>| at.is_some_and(|at| at <= self.now);
         let expires_ms = self.expires_at(job);
@@ -66,10 +66,10 @@ impl Machine {
             (Status::Pending, _) if is_due(expires_ms) => {
                 let ttl = job.options().ttl_ms.unwrap_or_default();
                 let reason = format!("{TTL_EXPIRED} of {}", format_ms(ttl));
-                self.end(id, End::decided(Status::Failed, &reason), events);
+                self.finish_job(id, End::decided(Status::Failed, &reason), events);
             }
             (Status::Pending, _) if is_due(held_ms) => {
-                self.change(id, |job| {
+                self.change_job(id, |job| {
                     job.with_extra(|it| (it.held_ms, it.expires_ms) = (None, expires_ms));
                 });
             }

@@ -49,7 +49,7 @@ impl Machine {
 
     /// Checks whether a new job may take its unique key. Returns the pending jobs to replace: the
     /// key's holder, and its user.
-    pub(in crate::queue) fn to_replace(
+    pub(in crate::queue) fn jobs_to_replace(
         &self,
         new: &NewJob,
         options: &Options,
@@ -130,7 +130,8 @@ impl Machine {
         let body = body.here().expect("what was packed now is in memory");
         [false, true].into_iter().any(|replace| {
             let options = Options { replace, ..options.clone() };
-            self.content(holder) == Some(job::job_content(&new.queue, kind, &body, Some(&options)))
+            self.content_hash(holder)
+                == Some(job::job_content(&new.queue, kind, &body, Some(&options)))
         })
     }
 

@@ -9,7 +9,7 @@ use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
 use crate::jobs::resources::{Resources, Selection};
 use crate::phrases::{LOST_CONTACT, PREFETCHED, WAS_LOST, WAS_RESTARTED, WORKER};
-use crate::queue::apply::jobs::withdrawn;
+use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::apply::retries::outcome_unknown;
 use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -31,7 +31,7 @@ pub(super) enum Loss<'a> {
     Died {
         blame: Blame,
         /// How the worker died, for the error text.
-        fate: &'a str,
+        cause: &'a str,
         /// Caches the previous job's ending, keyed by the counts of used and allowed attempts. The
         /// next job usually has the same counts, and then reuses the ending.
         last: &'a mut Option<((u32, u32), End)>,
@@ -86,7 +86,7 @@ impl Machine {
             if !self.make_room_for_worker() {
                 return RegisterOutcome::Exhausted;
             }
-            self.put_start(new, Fence(0), Intake::Open);
+            self.insert_incarnation(new, Fence(0), Intake::Open);
             self.attach_process(&new.worker, claim, events);
             return RegisterOutcome::Registered;
         };
@@ -110,11 +110,11 @@ impl Machine {
             return RegisterOutcome::Superseded;
         }
         let same_process = new.gave_up == Some(former.incarnation);
-        let crash = (!same_process).then(|| Crash::of(self, &former));
+        let crash = (!same_process).then(|| Crash::from_worker(self, &former));
         let former = self.detach_attempts(former, claim, crash);
-        self.make_room_for_changes(&former, events);
+        self.reserve_for_changes(&former, events);
         if let Some(crash) = crash {
-            self.take_back_after_crash(&former, crash, WAS_RESTARTED.text(), events);
+            self.requeue_after_crash(&former, crash, WAS_RESTARTED.text(), events);
         } else {
             let why = format!("{LOST_CONTACT}, and the lease expired");
             let why = (self.level >= Level::RESILIENCE).then_some(why.as_str());
@@ -124,12 +124,12 @@ impl Machine {
         }
         self.end_incarnation(&former.id);
         let intake = former.intake.after_restart(same_process);
-        self.put_start(new, former.last_assigned, intake);
+        self.insert_incarnation(new, former.last_assigned, intake);
         self.attach_process(&new.worker, claim, events);
         RegisterOutcome::Registered
     }
 
-    fn put_start(&mut self, new: &Registration, last_assigned: Fence, intake: Intake) {
+    fn insert_incarnation(&mut self, new: &Registration, last_assigned: Fence, intake: Intake) {
         self.registry.put(Worker {
             id: new.worker.clone(),
             incarnation: new.incarnation,
@@ -144,7 +144,7 @@ impl Machine {
             owner: self.by.as_ref().and_then(|by| by.token),
             running: OrdMap::new(),
         });
-        self.note_worker(What::WorkerRegistered, &new.worker);
+        self.record_worker_change(What::WorkerRegistered, &new.worker);
     }
 
     /// Evicts departed workers, oldest first, until there is room for a new worker. Returns whether
@@ -167,7 +167,7 @@ impl Machine {
             return 0;
         }
         if given.leaving {
-            self.set_gone(&worker, WorkerState::Left);
+            self.mark_departed(&worker, WorkerState::Left);
         }
         let mut count = 0;
         for (job, fence) in &given.jobs {
@@ -175,15 +175,15 @@ impl Machine {
             if is_own && self.leases.detachment(*job).is_none() {
                 self.end_stop(*job, *fence);
             }
-            if worker.running.get(fence) == Some(job) && self.runs_under(*job, *fence) {
+            if worker.running.get(fence) == Some(job) && self.is_running_with_fence(*job, *fence) {
                 self.requeue_lost(*job, Loss::Released { why: None }, events);
                 count += 1;
             }
         }
         if given.leaving {
-            self.make_room_for_changes(&worker, events);
+            self.reserve_for_changes(&worker, events);
             for (fence, job) in &worker.running {
-                if self.runs_under(*job, *fence) {
+                if self.is_running_with_fence(*job, *fence) {
                     self.requeue_lost(*job, Loss::Released { why: None }, events);
                     count += 1;
                 }
@@ -193,7 +193,7 @@ impl Machine {
     }
 
     /// Marks an incarnation as lost. Returns `false` unless the incarnation is current and live.
-    pub(in crate::queue) fn lose(
+    pub(in crate::queue) fn mark_lost(
         &mut self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -203,16 +203,16 @@ impl Machine {
         if worker.incarnation != incarnation || worker.state != WorkerState::Live {
             return false;
         }
-        let crash = Crash::of(self, &worker);
+        let crash = Crash::from_worker(self, &worker);
         let worker = self.detach_attempts(worker, None, Some(crash));
-        self.set_gone(&worker, WorkerState::Lost);
-        self.make_room_for_changes(&worker, events);
-        self.take_back_after_crash(&worker, crash, WAS_LOST.text(), events);
+        self.mark_departed(&worker, WorkerState::Lost);
+        self.reserve_for_changes(&worker, events);
+        self.requeue_after_crash(&worker, crash, WAS_LOST.text(), events);
         true
     }
 
     /// Below [`Level::RESILIENCE`], the leader has already released the jobs that are spared.
-    fn take_back_after_crash(
+    fn requeue_after_crash(
         &mut self,
         worker: &Worker,
         crash: Crash,
@@ -223,48 +223,48 @@ impl Machine {
         for id in worker.running.values() {
             let job = self.jobs.get(id).filter(|_| self.level >= Level::RESILIENCE);
             let blame = job.map_or(Blame::Charged, |job| crash.blame(job));
-            self.requeue_lost(*id, Loss::Died { blame, fate, last }, events);
+            self.requeue_lost(*id, Loss::Died { blame, cause: fate, last }, events);
         }
     }
 
-    fn note_worker(&mut self, what: What, worker: &WorkerId) {
-        self.note(Change { worker: Some(worker.clone()), ..Change::new(what) });
+    fn record_worker_change(&mut self, what: What, worker: &WorkerId) {
+        self.record_change(Change { worker: Some(worker.clone()), ..Change::new(what) });
     }
 
-    fn set_gone(&mut self, worker: &Worker, state: WorkerState) {
+    fn mark_departed(&mut self, worker: &Worker, state: WorkerState) {
         let what = match state {
             WorkerState::Left => What::WorkerLeft,
             WorkerState::Lost | WorkerState::Live => What::WorkerLost,
         };
-        self.note_worker(what, &worker.id);
+        self.record_worker_change(what, &worker.id);
         self.registry.put(Worker { state, since_ms: self.wall(), ..worker.clone() });
         self.end_incarnation(&worker.id);
     }
 
     /// Drops the state of a worker process that no longer runs anything.
     fn end_incarnation(&mut self, worker: &WorkerId) {
-        self.end_stops_of(worker);
+        self.end_worker_stops(worker);
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
         self.allocations.set_offer(worker, Resources::NONE);
-        self.registry.select(worker, Selection::default());
+        self.registry.set_selection(worker, Selection::default());
     }
 
     pub(super) fn declare_process(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
         self.allocations.set_offer(worker, claim.resources.clone());
-        self.registry.select(worker, claim.selection.clone());
-        self.registry.touch(worker);
+        self.registry.set_selection(worker, claim.selection.clone());
+        self.registry.invalidate_room(worker);
     }
 
-    fn runs_under(&self, job: JobId, fence: Fence) -> bool {
+    fn is_running_with_fence(&self, job: JobId, fence: Fence) -> bool {
         self.jobs
             .get(&job)
             .is_some_and(|job| job.status == Status::Running && job.fence() == Some(fence))
     }
 
     /// Reserves space for the changes and events of a worker's jobs; there may be thousands.
-    fn make_room_for_changes(&mut self, worker: &Worker, events: &mut Vec<Event>) {
+    fn reserve_for_changes(&mut self, worker: &Worker, events: &mut Vec<Event>) {
         self.changes.reserve(worker.running.len());
         events.reserve(worker.running.len());
     }
@@ -272,26 +272,30 @@ impl Machine {
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
     pub(super) fn requeue_lost(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
-        events.extend(withdrawn(job));
+        events.extend(withdrawal_event(job));
         let worker = job.worker().map_or("nobody", WorkerId::as_str);
         let (blame, fate, last) = match loss {
-            Loss::Released { why } => return self.wait_again(id, why, events),
-            Loss::Died { blame, fate, last } => (blame, fate, last),
+            Loss::Released { why } => return self.requeue_released(id, why, events),
+            Loss::Died { blame, cause: fate, last } => (blame, fate, last),
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
-            return self.end(id, outcome_unknown(&format!("{WORKER}{worker} {fate}")), events);
+            return self.finish_job(
+                id,
+                outcome_unknown(&format!("{WORKER}{worker} {fate}")),
+                events,
+            );
         }
         if blame == Blame::Prefetched {
             let error = format!("{WORKER}{worker} {fate}; {PREFETCHED}");
-            self.try_again(id, &End::decided(Status::Failed, &error), None);
-            self.change(id, Job::note_prefetched_death);
+            self.requeue_for_retry(id, &End::decided(Status::Failed, &error), None);
+            self.change_job(id, Job::record_prefetched_death);
             return;
         }
         if blame != Blame::Charged {
             let why = format!("{WORKER}{worker} {fate}");
             self.requeue(id, Some(&why), None);
             if blame == Blame::Unclear {
-                self.change(id, Job::note_unclear_death);
+                self.change_job(id, Job::record_unclear_death);
             }
             return;
         }
@@ -305,9 +309,9 @@ impl Machine {
             }
         };
         if used < attempts_max {
-            self.try_again(id, &end, None);
+            self.requeue_for_retry(id, &end, None);
         } else {
-            self.end(id, end.clone(), events);
+            self.finish_job(id, end.clone(), events);
         }
         *last = Some(((used, attempts_max), end));
     }
@@ -317,17 +321,17 @@ pub(in crate::queue) fn is_valid(new: &Registration) -> bool {
     let is_foreign = new.serves != Serves::Commands && new.worker.is_built_in();
     (1..=WORKER_SLOTS_MAX).contains(&new.slots)
         && !is_foreign
-        && serves_is_valid(&new.serves)
+        && is_valid_serves(&new.serves)
         && new.tags.fault().is_none()
 }
 
 fn is_valid_claim(new: &Registration, claim: &ProcessClaim) -> bool {
-    claim.resources.fault().or_else(|| claim.selection.fault()).is_none()
+    claim.resources.validation_error().or_else(|| claim.selection.validation_error()).is_none()
         && (claim.selection.is_empty() || new.serves == Serves::Commands)
 }
 
 /// Returns whether the queue list is non-empty, free of duplicates and within the limit.
-pub(in crate::queue) fn serves_is_valid(serves: &Serves) -> bool {
+pub(in crate::queue) fn is_valid_serves(serves: &Serves) -> bool {
     match serves {
         Serves::Commands => true,
         Serves::Payloads(queues) => {

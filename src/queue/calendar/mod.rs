@@ -56,15 +56,15 @@ impl Calendar {
     pub(crate) fn reached_before_step_back(&self) -> Option<Millis> {
         let [back, forward] = self.steps.last_chunk()?;
         (forward.former_offset_ms < back.former_offset_ms.min(self.offset_ms))
-            .then(|| shift(back.log_ms, back.former_offset_ms))
+            .then(|| shift_time(back.log_ms, back.former_offset_ms))
     }
 
     pub(crate) fn to_wall(&self, log_ms: Millis) -> Millis {
-        shift(log_ms, self.offset_ms)
+        shift_time(log_ms, self.offset_ms)
     }
 
     pub(crate) fn to_log(&self, wall_ms: Millis) -> Millis {
-        shift(wall_ms, self.offset_ms.saturating_neg())
+        shift_time(wall_ms, self.offset_ms.saturating_neg())
     }
 
     /// Returns the wall time until which a job is held.
@@ -74,12 +74,12 @@ impl Calendar {
 
     /// Returns the wall time of the entry at `index`.
     pub(crate) fn entry_to_wall(&self, index: Index, log_ms: Millis) -> Millis {
-        shift(log_ms, self.offset_before(|step| index < step.index))
+        shift_time(log_ms, self.offset_before(|step| index < step.index))
     }
 
     /// Returns the log time of an event. `precedes` tells whether the event came before a step.
     fn event_to_log(&self, wall_ms: Millis, precedes: impl Fn(&Step) -> bool) -> Millis {
-        shift(wall_ms, self.offset_before(precedes).saturating_neg())
+        shift_time(wall_ms, self.offset_before(precedes).saturating_neg())
     }
 
     pub(in crate::queue) fn started_at(&self, run: &Run) -> Millis {
@@ -95,7 +95,7 @@ impl Calendar {
         self.steps.len() <= STEPS_MAX && self.steps.is_sorted_by_key(|step| step.index)
     }
 
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         if *self == Self::default() {
             return 0;
         }
@@ -109,7 +109,7 @@ impl Calendar {
     }
 }
 
-fn shift(at: Millis, by_ms: i64) -> Millis {
+fn shift_time(at: Millis, by_ms: i64) -> Millis {
     Millis(at.0.saturating_add_signed(by_ms))
 }
 
@@ -144,7 +144,7 @@ impl Machine {
                     log_ms: self.now,
                     index: self.applied,
                     next_sequence: self.next_sequence,
-                    next_ending: self.next_ending,
+                    next_ending: self.next_finish_order,
                 });
             }
             ClockChange::KeepJobs(ms) => {
@@ -159,7 +159,7 @@ impl Machine {
     }
 
     /// Returns the log time before which a job must not start, if its submit asked for one.
-    pub(crate) fn start_of(&self, job: &Job) -> Option<Millis> {
+    pub(crate) fn earliest_start(&self, job: &Job) -> Option<Millis> {
         let start_ms = job.start_ms()?;
         Some(match job.options().delay_ms {
             Some(_) => self.calendar.event_to_log(start_ms, |it| job.sequence < it.next_sequence),
@@ -171,7 +171,7 @@ impl Machine {
     ///
     /// Both clocks must agree on that. Log time ignores a step forward. Wall time corrects a
     /// cluster that started with its clocks ahead, and took the difference for downtime.
-    pub(in crate::queue) fn outlives(
+    pub(in crate::queue) fn older_than_at(
         &self,
         order: u64,
         finished_ms: Millis,
@@ -184,14 +184,15 @@ impl Machine {
         Millis(finished.0.saturating_add(age_ms))
     }
 
-    /// Like [`Machine::outlives`], for a limit on age, which [`ClockChange::KeepJobs`] suspends.
-    pub(in crate::queue) fn ages_out(
+    /// Like [`Machine::older_than_at`], for a limit on age, which [`ClockChange::KeepJobs`]
+    /// suspends.
+    pub(in crate::queue) fn ages_out_at(
         &self,
         order: u64,
         finished_ms: Millis,
         age_ms: u64,
     ) -> Millis {
-        self.outlives(order, finished_ms, age_ms).max(self.calendar.keeps_until)
+        self.older_than_at(order, finished_ms, age_ms).max(self.calendar.keeps_until)
     }
 
     /// Returns the log time at which a pending job's TTL ends.
@@ -232,7 +233,7 @@ mod tests {
 
     #[test]
     fn steps_are_bounded() {
-        let mut rig = Rig::restoring(Level::RESILIENCE);
+        let mut rig = Rig::with_round_trips(Level::RESILIENCE);
         rig.submit_commands([1]);
         rig.cancel(1);
         for offset_ms in 1..100 {

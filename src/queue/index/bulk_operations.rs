@@ -116,7 +116,7 @@ impl Operations {
 
     /// Removes operations until operation `id` may grow, and returns whether that succeeded.
     /// Reported operations go first, and then idle ones whose token `may_displace` accepts.
-    pub(in crate::queue) fn make_room(
+    pub(in crate::queue) fn evict_for(
         &mut self,
         id: OperationId,
         ids_max: usize,
@@ -156,7 +156,7 @@ impl Operations {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         let hash = |(id, it): (&OperationId, &Operation)| {
             let content = it.sum.value().wrapping_add(it.header_record().hash());
             Fold::new(b'B').id(&id.0.0).id(&content.to_le_bytes()).finish()

@@ -55,7 +55,7 @@ impl Cron {
     #[must_use]
     pub fn new(new: Arc<NewCron>, created: Index, created_ms: Millis) -> Self {
         Self {
-            content: content(&new),
+            content: content_hash(&new),
             new,
             created,
             created_ms,
@@ -136,11 +136,11 @@ impl Cron {
 
     /// Returns the fields that the first release did not have, or `None` if they are unset. Without
     /// these fields, the cron is hashed and stored exactly as in the first release.
-    pub(in crate::queue) fn additions(&self) -> Option<(LostSlots, Option<CronName>)> {
+    pub(in crate::queue) fn extension_fields(&self) -> Option<(LostSlots, Option<CronName>)> {
         (!self.lost.is_empty() || self.source.is_some()).then(|| (self.lost, self.source.clone()))
     }
 
-    fn record(&self) -> u128 {
+    fn digest_hash(&self) -> u128 {
         let number = |value: Option<Millis>| value.map_or(0, |value| value.0.saturating_add(1));
         let mut fold = Fold::new(b'c');
         fold.bytes(self.new.name.as_str().as_bytes())
@@ -155,7 +155,7 @@ impl Cron {
             .u64(self.fired)
             .u64(self.skipped)
             .u64(u64::from(self.made_up));
-        if let Some((lost, source)) = self.additions() {
+        if let Some((lost, source)) = self.extension_fields() {
             fold.u64(lost.left_out).u64(number(lost.last_missed_ms));
             fold.u64(lost.refused).u64(number(lost.last_refused_ms));
             fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
@@ -205,7 +205,7 @@ fn catch_up_slots_max(missed: Missed) -> u32 {
 }
 
 /// Hashes a cron's definition.
-pub(in crate::queue) fn content(new: &NewCron) -> Content {
+pub(in crate::queue) fn content_hash(new: &NewCron) -> Content {
     let NewCron { name, spec, tz, missed, queue, body, options } = new;
     let (kind, body) = job::pack(body);
     let body = body.here().expect("what was packed now is in memory");
@@ -280,7 +280,7 @@ impl Crons {
     pub(in crate::queue) fn put(&mut self, cron: Cron) {
         let name = cron.new.name.clone();
         self.remove(&name);
-        self.sum.add(cron.record());
+        self.sum.add(cron.digest_hash());
         self.bytes += cron.weight();
         if let Some(next) = cron.next_ms {
             self.due.insert((next, name.clone()), ());
@@ -291,7 +291,7 @@ impl Crons {
     /// Removes a cron, and returns whether it existed.
     pub(in crate::queue) fn remove(&mut self, name: &CronName) -> bool {
         let Some(cron) = self.by_name.remove(name) else { return false };
-        self.sum.take(cron.record());
+        self.sum.take(cron.digest_hash());
         self.bytes -= cron.weight();
         if let Some(next) = cron.next_ms {
             self.due.remove(&(next, name.clone()));

@@ -8,7 +8,7 @@ use crate::types::JobId;
 
 /// The search reached its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct TooMany;
+pub(in crate::queue) struct SearchLimitExceeded;
 
 /// Caches the part of the dependency graph that was searched during one entry. A search takes up to
 /// [`CYCLE_JOBS_MAX`] steps, and an entry may need a thousand searches. The cache makes steps very
@@ -16,23 +16,23 @@ pub(in crate::queue) struct TooMany;
 ///
 /// - The cache exists only while a command is being applied, and reflects all of the command's
 ///   changes.
-/// - `places`, `jobs` and `marks` have one element per job encountered.
+/// - `positions`, `jobs` and `marks` have one element per job encountered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct CycleSearch {
-    places: BTreeMap<JobId, u32>,
+    positions: BTreeMap<JobId, u32>,
     jobs: Vec<Visited>,
     marks: Vec<Mark>,
     searches: u32,
     /// The last search's result, or `None` if a change has invalidated it.
-    last: Option<Last>,
+    last: Option<LastSearch>,
     /// The number of jobs looked up in the state machine.
     looked_up: usize,
-    /// The jobs that uncached walks have expanded (see [`CycleSearch::is_clear`]).
+    /// The jobs that uncached walks have expanded (see [`CycleSearch::is_unreachable`]).
     walked: BTreeSet<JobId>,
     /// The number of times that a walk expanded a job again.
-    walked_again: usize,
+    repeated_expansions: usize,
     /// How many waiter lookups the walks have made.
-    gaps: usize,
+    waiter_lookups: usize,
 }
 
 /// Limits the repeated job expansions by walks in one entry. Beyond the limit, cached searches
@@ -40,14 +40,14 @@ pub(in crate::queue) struct CycleSearch {
 const REPEATED_EXPANSIONS_MAX: usize = 2 * CYCLE_JOBS_MAX;
 
 /// After this many waiter lookups in one entry, cached searches are used instead of walks.
-const GAPS_MAX: usize = 32 * CYCLE_JOBS_MAX;
+const WAITER_LOOKUPS_MAX: usize = 32 * CYCLE_JOBS_MAX;
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Last {
+struct LastSearch {
     start: JobId,
     /// The number of visits. More than [`CYCLE_JOBS_MAX`] means that the search stopped early.
-    looks: usize,
+    visits: usize,
 }
 
 /// A job that a search has encountered.
@@ -55,12 +55,12 @@ struct Last {
 struct Visited {
     id: JobId,
     /// `None` until a search expands the job.
-    next: Option<Next>,
+    successors: Option<Successors>,
 }
 
 /// The jobs that wait for a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Next {
+struct Successors {
     /// The job's dependents in commit order, as (sequence number, index in `jobs`). The list is
     /// truncated to the search limit plus one.
     waiting: Vec<(u64, u32)>,
@@ -88,7 +88,7 @@ struct Gap(Option<(JobId, Option<JobId>)>);
 impl Gap {
     /// Returns whether a job has no waiters. A job's dependents usually have adjacent ids, so one
     /// lookup covers many dependents.
-    fn has(&mut self, id: JobId, dependencies: &Dependencies, gaps: &mut usize) -> bool {
+    fn has_no_waiters(&mut self, id: JobId, dependencies: &Dependencies, gaps: &mut usize) -> bool {
         let is_within =
             |(from, to): (JobId, Option<JobId>)| from <= id && to.is_none_or(|to| id < to);
         if self.0.is_some_and(is_within) {
@@ -107,29 +107,29 @@ impl CycleSearch {
     ///
     /// # Errors
     /// Fails if the search visits [`CYCLE_JOBS_MAX`] jobs without finding one of `sought`.
-    pub(in crate::queue) fn first_of(
+    pub(in crate::queue) fn find_first(
         &mut self,
         sought: &[JobId],
         start: JobId,
         machine: &Machine,
-    ) -> Result<Option<JobId>, TooMany> {
-        if !self.walked.contains(&start) && self.is_clear(sought, start, machine) {
+    ) -> Result<Option<JobId>, SearchLimitExceeded> {
+        if !self.walked.contains(&start) && self.is_unreachable(sought, start, machine) {
             return Ok(None);
         }
         let added = Some(Mark { search: self.searches, order: ADDED });
         let is_added = |id: &JobId| self.mark(*id) == added;
-        let looks = match self.last {
-            Some(last) if last.start == start && !sought.iter().any(is_added) => last.looks,
+        let visits = match self.last {
+            Some(last) if last.start == start && !sought.iter().any(is_added) => last.visits,
             Some(_) | None => self.search(start, machine),
         };
-        self.last = Some(Last { start, looks });
+        self.last = Some(LastSearch { start, visits });
         let order = |id: &JobId| {
             let mark = self.mark(*id)?;
             (mark.search == self.searches && mark.order > 0).then_some((mark.order, *id))
         };
         match sought.iter().filter_map(order).min() {
             Some((_, id)) => Ok(Some(id)),
-            None if looks > CYCLE_JOBS_MAX => Err(TooMany),
+            None if visits > CYCLE_JOBS_MAX => Err(SearchLimitExceeded),
             None => Ok(None),
         }
     }
@@ -142,14 +142,16 @@ impl CycleSearch {
     /// each batch. A search caches every job that it visits. Most visited jobs are leaves, and a
     /// walk needs no lookup for a leaf. The cache pays off only when the same batch is searched
     /// again.
-    fn is_clear(&mut self, sought: &[JobId], start: JobId, machine: &Machine) -> bool {
+    fn is_unreachable(&mut self, sought: &[JobId], start: JobId, machine: &Machine) -> bool {
         let dependencies = machine.dependencies();
         let is_sought = |id: JobId| sought.binary_search(&id).is_ok();
         let (mut seen, mut to_see) = (BTreeSet::from([start]), vec![start]);
         let (mut looks, mut gap) = (0, Gap::default());
         while let Some(at) = to_see.pop() {
-            self.walked_again += usize::from(!self.walked.insert(at));
-            if is_sought(at) || self.walked_again > REPEATED_EXPANSIONS_MAX || self.gaps > GAPS_MAX
+            self.repeated_expansions += usize::from(!self.walked.insert(at));
+            if is_sought(at)
+                || self.repeated_expansions > REPEATED_EXPANSIONS_MAX
+                || self.waiter_lookups > WAITER_LOOKUPS_MAX
             {
                 return false;
             }
@@ -168,7 +170,7 @@ impl CycleSearch {
                     return false;
                 }
                 waiter.batch.into_iter().for_each(&mut go_on);
-                if !gap.has(waiter.id, dependencies, &mut self.gaps) {
+                if !gap.has_no_waiters(waiter.id, dependencies, &mut self.waiter_lookups) {
                     go_on(waiter.id);
                 }
             }
@@ -177,7 +179,7 @@ impl CycleSearch {
     }
 
     fn mark(&self, id: JobId) -> Option<Mark> {
-        self.marks.get(*self.places.get(&id)? as usize).copied()
+        self.marks.get(*self.positions.get(&id)? as usize).copied()
     }
 
     /// Searches the whole graph from `start`, and returns the number of visits. All replicas must
@@ -196,9 +198,9 @@ impl CycleSearch {
             if let Some(mark) = self.marks.get_mut(at as usize) {
                 mark.order = order;
             }
-            self.look_up(at, machine);
-            let next = self.jobs.get(at as usize).and_then(|job| job.next.as_ref());
-            let Some(Next { waiting, callback }) = next else { continue };
+            self.load_waiters(at, machine);
+            let next = self.jobs.get(at as usize).and_then(|job| job.successors.as_ref());
+            let Some(Successors { waiting, callback }) = next else { continue };
             for at in waiting.iter().map(|(_, at)| *at).chain(*callback) {
                 looks += 1;
                 if looks > CYCLE_JOBS_MAX {
@@ -217,44 +219,44 @@ impl CycleSearch {
 
     /// Returns a job's index in `jobs`, adding it if necessary.
     fn intern(&mut self, id: JobId) -> u32 {
-        *self.places.entry(id).or_insert_with(|| {
-            self.jobs.push(Visited { id, next: None });
+        *self.positions.entry(id).or_insert_with(|| {
+            self.jobs.push(Visited { id, successors: None });
             self.marks.push(Mark::default());
             u32::try_from(self.jobs.len() - 1).expect("the job count fits in a u32")
         })
     }
 
     /// Loads a job's waiters, unless they are cached.
-    fn look_up(&mut self, at: u32, machine: &Machine) {
-        let Some(Visited { id, next: None }) = self.jobs.get(at as usize) else { return };
+    fn load_waiters(&mut self, at: u32, machine: &Machine) {
+        let Some(Visited { id, successors: None }) = self.jobs.get(at as usize) else { return };
         let id = *id;
-        let waiting = machine.dependencies().waiting(id).take(CYCLE_JOBS_MAX + 1);
+        let waiting = machine.dependencies().waiter_ids(id).take(CYCLE_JOBS_MAX + 1);
         let waiting = waiting.map(|(place, id)| (place, self.intern(id))).collect();
         let callback = machine.job(id).and_then(|job| job.batch());
         let callback = callback.map(|(callback, _)| self.intern(callback));
         self.looked_up += 1;
         if let Some(job) = self.jobs.get_mut(at as usize) {
-            job.next = Some(Next { waiting, callback });
+            job.successors = Some(Successors { waiting, callback });
         }
     }
 
     /// Records that a job started or stopped waiting for `other`. `place` is the job's sequence
     /// number. `is_last` means that the job is a leaf: it has no waiters and is in no batch.
-    pub(in crate::queue) fn change(
+    pub(in crate::queue) fn update_edge(
         &mut self,
         other: JobId,
         (place, id): (u64, JobId),
         waits: bool,
         is_last: bool,
     ) {
-        let Some(at) = self.places.get(&other).copied() else { return };
-        let is_known = |job: &Visited| job.next.is_some();
+        let Some(at) = self.positions.get(&other).copied() else { return };
+        let is_known = |job: &Visited| job.successors.is_some();
         if !self.jobs.get(at as usize).is_some_and(is_known) {
             return;
         }
         let new = self.intern(id);
         let Some(job) = self.jobs.get_mut(at as usize) else { return };
-        let Some(Next { waiting, .. }) = &mut job.next else { return };
+        let Some(Successors { waiting, .. }) = &mut job.successors else { return };
         let was_cut = waiting.len() > CYCLE_JOBS_MAX;
         match waiting.binary_search_by_key(&place, |(place, _)| *place) {
             // The job is beyond the search limit.
@@ -263,12 +265,12 @@ impl CycleSearch {
                 waiting.insert(behind, (place, new));
                 waiting.truncate(CYCLE_JOBS_MAX + 1);
             }
-            Ok(_) if !waits && was_cut => job.next = None,
+            Ok(_) if !waits && was_cut => job.successors = None,
             Ok(there) if !waits => drop(waiting.remove(there)),
             Ok(_) | Err(_) => return,
         }
         if !(waits && is_last && self.extend_search(at, new)) {
-            self.forget_search(at);
+            self.invalidate_search(at);
         }
     }
 
@@ -277,18 +279,19 @@ impl CycleSearch {
     fn extend_search(&mut self, from: u32, to: u32) -> bool {
         let (search, marks) = (self.searches, &mut self.marks);
         let is_on_way = marks.get(from as usize).is_some_and(|mark| mark.search == search);
-        let Some(last) = self.last.as_mut().filter(|last| is_on_way && last.looks < CYCLE_JOBS_MAX)
+        let Some(last) =
+            self.last.as_mut().filter(|last| is_on_way && last.visits < CYCLE_JOBS_MAX)
         else {
             return false;
         };
-        last.looks += 1;
+        last.visits += 1;
         if let Some(mark) = marks.get_mut(to as usize)
             && mark.search != search
         {
             *mark = Mark { search, order: ADDED };
         }
         if let Some(job) = self.jobs.get_mut(to as usize) {
-            job.next.get_or_insert(Next { waiting: Vec::new(), callback: None });
+            job.successors.get_or_insert(Successors { waiting: Vec::new(), callback: None });
         }
         true
     }
@@ -296,16 +299,16 @@ impl CycleSearch {
     /// Records a new job. A search that stopped at the job's id could now go further, so that
     /// search is invalidated.
     pub(in crate::queue) fn add(&mut self, id: JobId) {
-        let Some(at) = self.places.get(&id).copied() else { return };
+        let Some(at) = self.positions.get(&id).copied() else { return };
         if let Some(job) = self.jobs.get_mut(at as usize)
-            && job.next.take().is_some()
+            && job.successors.take().is_some()
         {
-            self.forget_search(at);
+            self.invalidate_search(at);
         }
     }
 
     /// Invalidates the last search if that search visited the changed job.
-    fn forget_search(&mut self, at: u32) {
+    fn invalidate_search(&mut self, at: u32) {
         if self.marks.get(at as usize).is_some_and(|mark| mark.search == self.searches) {
             self.last = None;
         }
@@ -345,7 +348,7 @@ mod tests {
         for job in &entry {
             assert_eq!(rig.machine.submit(job, &together, &mut events), SubmitOutcome::Created);
         }
-        let ways = rig.machine.dependencies.ways.as_ref().unwrap();
+        let ways = rig.machine.dependencies.cycle_search.as_ref().unwrap();
         assert_eq!(ways.searches, 1);
         // The first job needed only a walk. One more waiter was added before the next job was
         // searched.

@@ -39,7 +39,7 @@ pub enum Due {
 }
 
 impl Due {
-    fn record(&self, order: u64) -> u128 {
+    fn digest_hash(&self, order: u64) -> u128 {
         let mut fold = Fold::new(b'd');
         match self {
             Self::Ended { job, status, below } => {
@@ -71,14 +71,15 @@ pub struct Dependencies {
     due: Ordered<u64, Due>,
     sum: Sum,
     /// The cycle search cache of the current entry. `None` between entries.
-    pub(in crate::queue) ways: Option<Box<CycleSearch>>,
+    pub(in crate::queue) cycle_search: Option<Box<CycleSearch>>,
 }
 
 impl Dependencies {
     /// Updates the index after a job's `waits` changed from `before` to `now`.
-    pub(in crate::queue) fn change(&mut self, job: &Job, before: u64, now: u64) {
-        let is_last =
-            self.ways.is_some() && job.batch().is_none() && self.waiting(job.id).next().is_none();
+    pub(in crate::queue) fn update_edges(&mut self, job: &Job, before: u64, now: u64) {
+        let is_last = self.cycle_search.is_some()
+            && job.batch().is_none()
+            && self.waiter_ids(job.id).next().is_none();
         let waiter = Waiter { id: job.id, batch: job.options().batch };
         for (bit, id) in job.options().after.as_slice().iter().enumerate() {
             let key = (*id, job.sequence);
@@ -90,36 +91,36 @@ impl Dependencies {
                 true => drop(self.edges.insert(key, waiter)),
                 false => drop(self.edges.remove(&key)),
             }
-            if let Some(ways) = &mut self.ways {
-                ways.change(*id, (job.sequence, job.id), waits, is_last);
+            if let Some(ways) = &mut self.cycle_search {
+                ways.update_edge(*id, (job.sequence, job.id), waits, is_last);
             }
         }
     }
 
     pub(in crate::queue) fn add(&mut self, job: &Job) {
-        if let Some(ways) = &mut self.ways {
+        if let Some(ways) = &mut self.cycle_search {
             ways.add(job.id);
         }
         if job.waits() != 0 {
-            self.change(job, 0, job.waits());
+            self.update_edges(job, 0, job.waits());
         }
     }
 
     /// Drops the current entry's search cache.
     pub(in crate::queue) fn end_search(&mut self) {
-        self.ways = None;
+        self.cycle_search = None;
     }
 
     /// Queues a notification at a position in finish order.
-    pub(in crate::queue) fn note(&mut self, order: u64, due: Due) {
-        self.sum.add(due.record(order));
+    pub(in crate::queue) fn queue_notification(&mut self, order: u64, due: Due) {
+        self.sum.add(due.digest_hash(order));
         self.due.insert(order, due);
     }
 
     /// Removes the notification at that position.
     pub(in crate::queue) fn remove_notification(&mut self, order: u64) {
         if let Some(due) = self.due.remove(&order) {
-            self.sum.take(due.record(order));
+            self.sum.take(due.digest_hash(order));
         }
     }
 
@@ -139,17 +140,17 @@ impl Dependencies {
     }
 
     /// Iterates over the sequence numbers and ids of a job's waiters, in commit order.
-    pub(in crate::queue) fn waiting(&self, id: JobId) -> impl Iterator<Item = (u64, JobId)> {
+    pub(in crate::queue) fn waiter_ids(&self, id: JobId) -> impl Iterator<Item = (u64, JobId)> {
         self.waiters(id).map(|(place, waiter)| (place, waiter.id))
     }
 
     /// Returns the last waiter of `id` whose sequence number is less than `below`.
-    pub(in crate::queue) fn last_waiting(&self, id: JobId, below: u64) -> Option<(u64, JobId)> {
+    pub(in crate::queue) fn last_waiter(&self, id: JobId, below: u64) -> Option<(u64, JobId)> {
         let ((prerequisite, place), waiter) = self.edges.below(Some(&(id, below))).next()?;
         (*prerequisite == id).then_some((*place, waiter.id))
     }
 
-    /// Like [`Dependencies::waiting`], with each waiter's batch.
+    /// Like [`Dependencies::waiter_ids`], with each waiter's batch.
     pub(in crate::queue) fn waiters(&self, id: JobId) -> impl Iterator<Item = (u64, Waiter)> {
         // Sequence numbers start at 1.
         let from = self.edges.above(&(id, 0));
@@ -158,7 +159,7 @@ impl Dependencies {
 
     /// Returns whether any job waits for this one.
     pub(in crate::queue) fn is_awaited(&self, id: JobId) -> bool {
-        !self.edges.is_empty() && self.waiting(id).next().is_some()
+        !self.edges.is_empty() && self.waiter_ids(id).next().is_some()
     }
 
     /// Returns the lowest job id that has waiters and is at least `from`.

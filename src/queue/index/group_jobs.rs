@@ -41,8 +41,8 @@ impl Jobs {
 
     pub(in crate::queue) fn iter(&self) -> Iter<'_, u64, JobId> {
         match self {
-            Self::Empty => Iter::over(&[]),
-            Self::One(job) => Iter::over(std::slice::from_ref(job)),
+            Self::Empty => Iter::from_slice(&[]),
+            Self::One(job) => Iter::from_slice(std::slice::from_ref(job)),
             Self::Many { all, .. } => all.iter(),
         }
     }

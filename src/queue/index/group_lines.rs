@@ -39,18 +39,18 @@ impl GroupLine {
         &self.lane.lane
     }
 
-    pub(in crate::queue) fn offer(&self) -> Option<Offer> {
+    pub(in crate::queue) fn next_offer(&self) -> Option<Offer> {
         let (sequence, job) = self.jobs.get_min()?;
         let position = Position { rank: self.lane().rank, turn: self.turn, sequence: *sequence };
         Some(Offer { position, job: *job, lane: Arc::clone(&self.lane) })
     }
 
-    fn first(&self) -> Option<u64> {
+    fn first_sequence(&self) -> Option<u64> {
         self.jobs.get_min().map(|(sequence, _)| *sequence)
     }
 
-    fn record(&self) -> u128 {
-        self.turn.record(self.lane.salt)
+    fn digest_hash(&self) -> u128 {
+        self.turn.digest_hash(self.lane.salt)
     }
 }
 
@@ -153,10 +153,10 @@ impl GroupLines {
     }
 
     /// Returns the contribution of the turns to the digest.
-    pub(super) fn turns(&self) -> u128 {
+    pub(super) fn turns_digest(&self) -> u128 {
         match self {
             Self::Empty => 0,
-            Self::Single(line) => line.record(),
+            Self::Single(line) => line.digest_hash(),
             Self::Mixed(mixed) => mixed.turns.value(),
         }
     }
@@ -245,16 +245,16 @@ impl Mixed {
     /// Removes a line, so that it can be changed.
     fn take(&mut self, lane: &Lane) -> Option<GroupLine> {
         let line = self.lines.remove(lane)?;
-        self.fronts.remove(&line.first().expect("no line is empty"));
-        self.turns.take(line.record());
+        self.fronts.remove(&line.first_sequence().expect("no line is empty"));
+        self.turns.take(line.digest_hash());
         Some(line)
     }
 
     /// Inserts a line, unless it is empty.
     fn put(&mut self, line: GroupLine) {
-        let Some(first) = line.first() else { return };
+        let Some(first) = line.first_sequence() else { return };
         self.fronts.insert(first, line.lane().clone());
-        self.turns.add(line.record());
+        self.turns.add(line.digest_hash());
         self.lines.insert(line.lane().clone(), line);
     }
 }
@@ -289,7 +289,7 @@ mod tests {
             let order = lines.order().iter().map(|(sequence, _)| *sequence);
             assert!(order.eq((0..6).filter(is_kept).map(u64::from)), "{set:b}");
             let first = (0..6).find(is_kept).map(job).filter(|job| job.lane.is_some());
-            let offer = lines.first_in_order().and_then(GroupLine::offer);
+            let offer = lines.first_in_order().and_then(GroupLine::next_offer);
             assert_eq!(offer.map(|offer| offer.job), first.map(|job| job.id), "{set:b}");
         }
     }

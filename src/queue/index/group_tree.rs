@@ -74,7 +74,7 @@ impl<V: Clone> GroupTree<V> {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Branch(children) => node = &children.get(child_of(children, key))?.item,
+                Node::Branch(children) => node = &children.get(child_index(children, key))?.item,
                 Node::Leaf(values) => return Some(&values.get(find(values, key).ok()?)?.item),
             }
         }
@@ -103,7 +103,7 @@ impl<V: Clone> GroupTree<V> {
     }
 
     /// Iterates in key order over the values whose keys are above `key`, or over all values.
-    pub(super) fn above<'a>(
+    pub(super) fn iter_after<'a>(
         &'a self,
         key: Option<&GroupKey>,
     ) -> impl Iterator<Item = &'a V> + use<'a, V> {
@@ -194,7 +194,7 @@ impl<V: Clone> Node<V> {
             Self::Leaf(values) => return change_value(values, key, len, create, change),
             Self::Branch(children) => children,
         };
-        let at = child_of(children, key);
+        let at = child_index(children, key);
         let entry = children.get_mut(at).expect("a branch has a child");
         if at == 0 && *key < entry.key {
             entry.key = key.clone();
@@ -214,7 +214,7 @@ impl<V: Clone> Node<V> {
             children.remove(at);
         } else if child.len() < child.width() / 4 {
             let len_max = child.width() * 3 / 4;
-            join(children, at, len_max);
+            merge_with_neighbour(children, at, len_max);
         }
         resized
     }
@@ -232,7 +232,7 @@ impl<V: Clone> Node<V> {
                 values.get(from..).unwrap_or_default().iter()
             }
             Self::Branch(children) => {
-                let at = key.map_or(0, |key| child_of(children, key));
+                let at = key.map_or(0, |key| child_index(children, key));
                 let mut rest = children.get(at..).unwrap_or_default().iter();
                 let child = rest.next().expect("a branch has a child");
                 siblings.push(rest);
@@ -243,13 +243,16 @@ impl<V: Clone> Node<V> {
 
     /// Returns the rank and the place of this node's best entry that ranks behind `after`.
     fn best_after<'a>(&'a self, after: Option<Rank<'a>>) -> Option<(Rank<'a>, (&'a Self, usize))> {
-        fn best<'a, T>(all: &'a [Entry<T>], after: Option<Rank<'a>>) -> Option<(Rank<'a>, usize)> {
+        fn best_entry<'a, T>(
+            all: &'a [Entry<T>],
+            after: Option<Rank<'a>>,
+        ) -> Option<(Rank<'a>, usize)> {
             let ranks = all.iter().map(|entry| (Reverse(entry.size), &entry.key)).zip(0..);
             ranks.filter(|(rank, _)| Some(*rank) > after).min()
         }
         let (rank, at) = match self {
-            Self::Leaf(values) => best(values, after),
-            Self::Branch(children) => best(children, after),
+            Self::Leaf(values) => best_entry(values, after),
+            Self::Branch(children) => best_entry(children, after),
         }?;
         Some((rank, (self, at)))
     }
@@ -280,7 +283,7 @@ fn change_value<V: Clone>(
 }
 
 /// Returns the child that would contain a key.
-fn child_of<T>(children: &[Entry<T>], key: &GroupKey) -> usize {
+fn child_index<T>(children: &[Entry<T>], key: &GroupKey) -> usize {
     children.partition_point(|child| child.key <= *key).saturating_sub(1)
 }
 
@@ -297,7 +300,7 @@ fn insert<T>(entries: &mut Vec<Entry<T>>, at: usize, entry: Entry<T>) {
 }
 
 /// Merges a child with a neighbour, if both together have at most `len_max` entries.
-fn join<V: Clone>(children: &mut Vec<Entry<Node<V>>>, at: usize, len_max: usize) {
+fn merge_with_neighbour<V: Clone>(children: &mut Vec<Entry<Node<V>>>, at: usize, len_max: usize) {
     let fits = |left: &usize| match children.get(*left..left + 2) {
         Some([left, right]) => left.item.len() + right.item.len() <= len_max,
         Some(_) | None => false,
@@ -328,7 +331,7 @@ impl<V: Clone + Eq> Eq for GroupTree<V> {}
 
 impl<V: Clone + fmt::Debug> fmt::Debug for GroupTree<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.above(None)).finish()
+        f.debug_list().entries(self.iter_after(None)).finish()
     }
 }
 
@@ -391,9 +394,11 @@ mod tests {
         assert_eq!((heights.iter().max(), heights.last()), (Some(&3), Some(&1)));
         for (tree, model) in clones {
             assert_eq!(tree.len(), model.len());
-            assert!(tree.above(None).eq(model.values()));
+            assert!(tree.iter_after(None).eq(model.values()));
             let after = below(KEYS);
-            assert!(tree.above(Some(&key(after))).eq(model.range(after + 1..).map(|(_, it)| it)));
+            assert!(
+                tree.iter_after(Some(&key(after))).eq(model.range(after + 1..).map(|(_, it)| it))
+            );
             let mut by_size: Vec<_> = model.values().collect();
             collections::sort_by_key(&mut by_size, |(number, size)| (Reverse(*size), *number));
             assert!(tree.largest_first().eq(by_size));

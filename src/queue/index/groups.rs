@@ -57,7 +57,7 @@ impl GroupState {
     }
 
     /// Returns the state under the queue's current rules.
-    pub(in crate::queue) fn under(self, rules: GroupRules, now: Millis) -> Self {
+    pub(in crate::queue) fn with_rules(self, rules: GroupRules, now: Millis) -> Self {
         if self.rules == rules {
             return self;
         }
@@ -75,7 +75,7 @@ impl GroupState {
         self.rests.then(|| Millis(self.next_start_us.div_ceil(1000)))
     }
 
-    fn wakes_ms(&self) -> Option<Millis> {
+    fn wake_ms(&self) -> Option<Millis> {
         self.next_start_ms().into_iter().chain(self.held_until_ms).min()
     }
 
@@ -132,8 +132,8 @@ impl PackedState {
         }
     }
 
-    fn wakes_ms(&self) -> Option<Millis> {
-        self.timed()?.wakes_ms()
+    fn wake_ms(&self) -> Option<Millis> {
+        self.timed()?.wake_ms()
     }
 
     /// Returns whether this state is untimed, and the rules would not change it.
@@ -166,7 +166,7 @@ pub(in crate::queue) enum Member {
 
 impl Member {
     /// Returns `None` if the job has no group or has finished.
-    pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
+    pub(in crate::queue) fn from_job(job: &Job) -> Option<Self> {
         job.group()?;
         match job.status {
             Status::Running => Some(Self::Running),
@@ -223,36 +223,38 @@ impl Group {
         &self.lines
     }
 
-    pub(in crate::queue) fn stopping(&self) -> u64 {
+    pub(in crate::queue) fn stopping_count(&self) -> u64 {
         self.stopping.into()
     }
 
     /// Returns how many attempts count toward the group's limit.
-    pub(in crate::queue) fn active(&self) -> u64 {
-        let stopping = if is_planted(Bug::GroupSlotFreedEarly) { 0 } else { self.stopping() };
+    pub(in crate::queue) fn active_count(&self) -> u64 {
+        let stopping = if is_planted(Bug::GroupSlotFreedEarly) { 0 } else { self.stopping_count() };
         u64::from(self.running) + stopping
     }
 
     /// Returns how many more jobs may start now under the queue's current rules.
-    pub(in crate::queue) fn room(&self, rules: GroupRules, now: Millis) -> u64 {
+    pub(in crate::queue) fn free_starts(&self, rules: GroupRules, now: Millis) -> u64 {
         if self.state.is_untimed_under(rules) {
-            return rules.limit.map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active()));
+            return rules
+                .limit
+                .map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active_count()));
         }
         let state = self.state();
         match state.held_until_ms {
             Some(_) => 0,
-            None => state.under(rules, now).limiter().room(self.active(), now),
+            None => state.with_rules(rules, now).limiter().room(self.active_count(), now),
         }
     }
 
     /// Returns whether a ready job may start now under the queue's current rules.
     pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
         let is_first = || self.lines.order().get_min().is_some_and(|(_, first)| *first == job.id);
-        self.room(rules, now) > 0 && (!rules.ordered || is_first())
+        self.free_starts(rules, now) > 0 && (!rules.ordered || is_first())
     }
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
-    pub(in crate::queue) fn considers(&self, lane: &Lane) -> bool {
+    pub(in crate::queue) fn is_offered_lane(&self, lane: &Lane) -> bool {
         self.lines.iter().take(OFFERS_MAX).any(|line| line.lane() == lane)
     }
 
@@ -260,18 +262,18 @@ impl Group {
         GroupView {
             name: name.clone(),
             pending: self.pending,
-            running: u64::from(self.running) + self.stopping(),
+            running: u64::from(self.running) + self.stopping_count(),
             held_until_ms: self.state().held_until_ms,
             next_start_ms: self.state().next_start_ms(),
         }
     }
 
     /// Brings the group under the queue's current rules.
-    pub(in crate::queue) fn adopt(&mut self, rules: GroupRules, now: Millis) {
+    pub(in crate::queue) fn apply_rules(&mut self, rules: GroupRules, now: Millis) {
         if self.state.is_untimed_under(rules) {
             return;
         }
-        let mut state = self.state().under(rules, now);
+        let mut state = self.state().with_rules(rules, now);
         if rules.rate.is_some() && self.is_unused() {
             // The group may have been dropped a moment ago, so it gets no credit for idle time.
             state.next_start_us = now.0.saturating_mul(1000);
@@ -316,7 +318,8 @@ impl Group {
     }
 
     pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
-        self.stopping = change(self.stopping()).try_into().expect("the attempts fit in memory");
+        self.stopping =
+            change(self.stopping_count()).try_into().expect("the attempts fit in memory");
     }
 
     /// Blocks the group until at least this time.
@@ -339,17 +342,19 @@ impl Group {
 
     fn offers(&self) -> Offered {
         let (limit, is_ordered) = self.state.limit();
-        let is_full = limit.is_some_and(|limit| self.active() >= u64::from(limit));
-        if is_full || self.state.wakes_ms().is_some() {
+        let is_full = limit.is_some_and(|limit| self.active_count() >= u64::from(limit));
+        if is_full || self.state.wake_ms().is_some() {
             Offered::Few(None)
         } else if is_ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
-            Offered::Few(self.lines.first_in_order().and_then(GroupLine::offer))
+            Offered::Few(self.lines.first_in_order().and_then(GroupLine::next_offer))
         } else {
-            Offered::Many(self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::offer).collect())
+            Offered::Many(
+                self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::next_offer).collect(),
+            )
         }
     }
 
-    fn unfinished(&self) -> u64 {
+    fn unfinished_count(&self) -> u64 {
         self.pending + u64::from(self.running)
     }
 
@@ -357,15 +362,16 @@ impl Group {
         let has_timer = |state: &GroupState| {
             state.rests && !is_planted(Bug::GroupRateForgotten) || state.held_until_ms.is_some()
         };
-        self.unfinished() + self.stopping() == 0 && !self.state.timed().is_some_and(has_timer)
+        self.unfinished_count() + self.stopping_count() == 0
+            && !self.state.timed().is_some_and(has_timer)
     }
 
     fn summary(&self) -> Summary {
         if self.is_unused() {
             return Summary::default();
         }
-        let factor = self.lines.turns().wrapping_add(1);
-        Summary { size: Some(self.unfinished()), state: self.state.clone(), factor }
+        let factor = self.lines.turns_digest().wrapping_add(1);
+        Summary { size: Some(self.unfinished_count()), state: self.state.clone(), factor }
     }
 }
 
@@ -435,7 +441,7 @@ impl Groups {
     /// Iterates by queue and name.
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&QueueName, &GroupName, &Group)> {
         self.queues.iter().flat_map(|(queue, groups)| {
-            groups.above(None).map(move |group| (queue, &group.name, group))
+            groups.iter_after(None).map(move |group| (queue, &group.name, group))
         })
     }
 
@@ -465,7 +471,7 @@ impl Groups {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 
@@ -495,7 +501,7 @@ impl Groups {
             self.queues.remove(queue);
         }
         let timer = |at| (at, queue.clone(), name.clone());
-        move_key(&mut self.timers, before.state.wakes_ms(), after.state.wakes_ms(), timer);
+        move_key(&mut self.timers, before.state.wake_ms(), after.state.wake_ms(), timer);
         // Most changes keep the state, and then need at most one hash.
         let record = |state: &PackedState, factor: u128| match factor {
             0 => 0,
@@ -515,13 +521,13 @@ impl Groups {
     /// Starts or moves a queue's sweep, so that it continues after the group `last`.
     pub(in crate::queue) fn set_sweep(&mut self, queue: &QueueName, last: Option<GroupName>) {
         self.end_sweep(queue);
-        self.sum.add(sweep_record(queue, last.as_ref()));
+        self.sum.add(sweep_hash(queue, last.as_ref()));
         self.sweeps.insert(queue.clone(), last);
     }
 
     fn end_sweep(&mut self, queue: &QueueName) {
         if let Some(last) = self.sweeps.remove(queue) {
-            self.sum.take(sweep_record(queue, last.as_ref()));
+            self.sum.take(sweep_hash(queue, last.as_ref()));
         }
     }
 
@@ -533,7 +539,7 @@ impl Groups {
         let (queue, last) = self.sweeps.get_min()?.clone();
         let last = last.as_ref().map(GroupKey::new);
         let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |groups| {
-            groups.above(last.as_ref()).take(max).map(|group| group.name.clone()).collect()
+            groups.iter_after(last.as_ref()).take(max).map(|group| group.name.clone()).collect()
         });
         match names.len() < max {
             true => self.end_sweep(&queue),
@@ -543,7 +549,7 @@ impl Groups {
     }
 }
 
-fn sweep_record(queue: &QueueName, last: Option<&GroupName>) -> u128 {
+fn sweep_hash(queue: &QueueName, last: Option<&GroupName>) -> u128 {
     let last = last.map_or("", GroupName::as_str);
     Fold::new(b'G').bytes(queue.as_str().as_bytes()).bytes(last.as_bytes()).finish()
 }

@@ -19,7 +19,7 @@ pub(in crate::queue) struct Model {
 
 impl Model {
     /// Returns `false` if none of the workers can run jobs of this class.
-    pub(in crate::queue) fn may_take(&self, class: &Class) -> bool {
+    pub(in crate::queue) fn may_run(&self, class: &Class) -> bool {
         self.works.contains(&class.work)
             && class.tags.as_slice().iter().all(|tag| self.tags.contains(tag))
     }

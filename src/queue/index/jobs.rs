@@ -83,7 +83,7 @@ pub struct Indexes {
     ended: OrdMap<QueueName, Ended>,
     touched: Vec<QueueName>,
     /// The number of queues with rules.
-    ruled: usize,
+    queues_with_rules: usize,
     totals: QueueCounts,
     job_bytes: u64,
     /// The part of `job_bytes` that is on disk.
@@ -115,10 +115,10 @@ impl Indexes {
             self.dead_by_sequence.insert(job.sequence, job.id);
         }
         if job.extra.is_some() {
-            self.results.enter(job);
-            self.suspects.enter(job);
+            self.results.add(job);
+            self.suspects.add(job);
             self.sizes.count(job, true);
-            self.tasks.enter(job);
+            self.tasks.add(job);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -128,7 +128,7 @@ impl Indexes {
         let was_open = queue.is_open();
         queue.counts.add(job);
         if was_open != queue.is_open() {
-            self.ready.follow_queue(&job.queue, queue);
+            self.ready.sync_queue(&job.queue, queue);
         }
         if job.is_ready() && job.group().is_none() {
             self.ready.add_job(&job.lane(), queue, job.sequence, job.id);
@@ -194,7 +194,7 @@ impl Indexes {
         half.insert(ending.order, job.id);
     }
 
-    fn unbook(&mut self, job: &Job) {
+    fn remove_from_retention_index(&mut self, job: &Job) {
         let Some(ending) = &job.ending else { return };
         let Some(book) = self.ended.get_mut(&job.queue) else { return };
         let half = if job.status == Status::Failed { &mut book.dead } else { &mut book.finished };
@@ -247,10 +247,10 @@ impl Indexes {
             self.dead_by_sequence.remove(&job.sequence);
         }
         if job.extra.is_some() {
-            self.results.leave(job);
-            self.suspects.leave(job);
+            self.results.remove(job);
+            self.suspects.remove(job);
             self.sizes.count(job, false);
-            self.tasks.leave(job);
+            self.tasks.remove(job);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
@@ -287,7 +287,7 @@ impl Indexes {
         }
         queue.counts.take(job);
         if was_open != queue.is_open() {
-            self.ready.follow_queue(&job.queue, queue);
+            self.ready.sync_queue(&job.queue, queue);
         }
         if queue.is_gone() {
             self.queues.remove(&job.queue);
@@ -295,7 +295,7 @@ impl Indexes {
         if let (Some(retaining), Some(ending)) = (retains, &job.ending)
             && retaining.has(ending.order)
         {
-            self.unbook(job);
+            self.remove_from_retention_index(job);
         }
     }
 
@@ -311,7 +311,7 @@ impl Indexes {
     /// Not inlined, so that a job without a group does not pay for this function's stack frame.
     #[inline(never)]
     fn move_in_group(&mut self, job: &Job, name: &GroupName, before: Option<Member>, now: Millis) {
-        let after = Member::of(job);
+        let after = Member::from_job(job);
         if before == after {
             return;
         }
@@ -319,7 +319,7 @@ impl Indexes {
         let Memo(latest_lane) = &mut self.latest_lane;
         let new_line = |lane: &Lane| GroupLine::new(lane, ready.newcomer_turn(lane), latest_lane);
         let offers = self.groups.change(&job.queue, name, |group| {
-            group.adopt(rules, now);
+            group.apply_rules(rules, now);
             before.iter().for_each(|member| group.remove(member));
             if let Some(member) = &after {
                 group.add(member, new_line);
@@ -343,7 +343,7 @@ impl Indexes {
     ) {
         let rules = self.group_rules(queue);
         let offers = self.groups.change(queue, name, |group| {
-            group.adopt(rules, now);
+            group.apply_rules(rules, now);
             change(group);
         });
         self.move_offers(queue, name, &offers);
@@ -371,14 +371,14 @@ impl Indexes {
     }
 
     pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
-        self.ruled_queue(queue)
+        self.queue_with_rules(queue)
             .and_then(|it| Some(it.rules.as_ref()?.per_group))
             .unwrap_or_default()
     }
 
     /// Returns a queue if it has rules. This needs no lookup while no queue has any.
-    pub(in crate::queue) fn ruled_queue(&self, name: &QueueName) -> Option<&Queue> {
-        if self.ruled == 0 {
+    pub(in crate::queue) fn queue_with_rules(&self, name: &QueueName) -> Option<&Queue> {
+        if self.queues_with_rules == 0 {
             return None;
         }
         self.queues.get(name).filter(|queue| queue.rules.is_some())
@@ -447,7 +447,7 @@ impl Indexes {
         };
         let was_open = queue.is_open();
         if let Some(rules) = &queue.rules {
-            self.ruled -= 1;
+            self.queues_with_rules -= 1;
             self.sum.take(rules.record(name));
             if let Some(at) = rules.wakes_ms() {
                 self.timers.remove(&(at, Timer::Queue(name.clone())));
@@ -462,7 +462,7 @@ impl Indexes {
             self.ended.remove(name);
         }
         if !rules.is_empty() {
-            self.ruled += 1;
+            self.queues_with_rules += 1;
             self.sum.add(rules.record(name));
             if let Some(at) = rules.wakes_ms() {
                 self.timers.insert((at, Timer::Queue(name.clone())), ());
@@ -472,7 +472,7 @@ impl Indexes {
             }
             queue.rules = Some(rules);
         }
-        self.follow_queue(name, was_open);
+        self.sync_queue(name, was_open);
     }
 
     /// Changes the number of stopping attempts that count toward a queue's limit.
@@ -480,14 +480,14 @@ impl Indexes {
         let queue = self.queues.entry(name.clone()).or_default();
         let was_open = queue.is_open();
         queue.stopping = change(queue.stopping);
-        self.follow_queue(name, was_open);
+        self.sync_queue(name, was_open);
     }
 
     /// Opens, closes or drops a queue that has just been changed.
-    fn follow_queue(&mut self, name: &QueueName, was_open: bool) {
+    fn sync_queue(&mut self, name: &QueueName, was_open: bool) {
         let Some(queue) = self.queues.get(name) else { return };
         if was_open != queue.is_open() {
-            self.ready.follow_queue(name, queue);
+            self.ready.sync_queue(name, queue);
         }
         if queue.is_gone() {
             self.queues.remove(name);
@@ -512,7 +512,7 @@ impl Indexes {
 
     #[must_use]
     pub fn wide(&self) -> &OrdMap<QueueName, ()> {
-        self.ready.wide()
+        self.ready.wide_queues()
     }
 
     pub(in crate::queue) fn ready(&self) -> &ReadyLines {
@@ -557,7 +557,7 @@ impl Indexes {
 
     #[must_use]
     pub fn ruled(&self) -> usize {
-        self.ruled
+        self.queues_with_rules
     }
 
     #[must_use]
@@ -568,7 +568,10 @@ impl Indexes {
     /// Returns the weight of all jobs, rules and groups.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.job_bytes + self.ruled as u64 * RULES_BYTES + self.groups.bytes() + self.sizes.bytes()
+        self.job_bytes
+            + self.queues_with_rules as u64 * RULES_BYTES
+            + self.groups.bytes()
+            + self.sizes.bytes()
     }
 
     /// Returns how many bytes of job data are only on disk.
@@ -603,6 +606,9 @@ impl Indexes {
 
     #[must_use]
     pub fn sum(&self) -> u128 {
-        self.sum.value().wrapping_add(self.ready.sum()).wrapping_add(self.groups.sum())
+        self.sum
+            .value()
+            .wrapping_add(self.ready.digest_sum())
+            .wrapping_add(self.groups.digest_sum())
     }
 }

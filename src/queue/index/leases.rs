@@ -39,7 +39,7 @@ pub(crate) struct Detachment {
 }
 
 impl LeasedAttempt {
-    fn record(&self) -> u128 {
+    fn digest_hash(&self) -> u128 {
         let mut fold = Fold::new(b'L');
         fold.id(&self.job.0).fence(self.fence).bytes(self.worker.as_str().as_bytes());
         fold.u64(self.lease_ms);
@@ -153,7 +153,7 @@ impl Leases {
     /// Adds an attempt, or replaces the job's record.
     pub(in crate::queue) fn put(&mut self, attempt: LeasedAttempt) {
         self.remove(attempt.job);
-        self.sum.add(attempt.record());
+        self.sum.add(attempt.digest_hash());
         if let Some(detachment) = &attempt.detachment {
             self.by_process.insert((attempt.worker.clone(), detachment.process, attempt.job));
             self.by_detachment.insert((detachment.index, attempt.job));
@@ -164,7 +164,7 @@ impl Leases {
     pub(in crate::queue) fn remove(&mut self, job: JobId) -> Option<LeasedAttempt> {
         self.get(job)?;
         let attempt = self.attempts.remove(&job)?;
-        self.sum.take(attempt.record());
+        self.sum.take(attempt.digest_hash());
         if let Some(detachment) = &attempt.detachment {
             self.by_process.remove(&(attempt.worker.clone(), detachment.process, job));
             self.by_detachment.remove(&(detachment.index, job));
@@ -177,7 +177,7 @@ impl Leases {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 

@@ -21,7 +21,7 @@ pub struct Forgotten {
 }
 
 impl Forgotten {
-    fn record(&self, id: JobId) -> u128 {
+    fn digest_hash(&self, id: JobId) -> u128 {
         let mut fold = Fold::new(b'f');
         fold.id(&id.0).id(&self.content.0).millis(self.expires_ms);
         if let Some(status) = self.status {
@@ -67,7 +67,7 @@ impl ForgottenIds {
     /// # Panics
     /// If it is already remembered.
     pub fn keep(&mut self, id: JobId, forgotten: Forgotten) {
-        self.sum.add(forgotten.record(id));
+        self.sum.add(forgotten.digest_hash(id));
         let former = self.ids.insert(id, forgotten);
         assert!(former.is_none(), "job {id} forgotten twice");
         self.expiries.insert((forgotten.expires_ms, id), ());
@@ -87,7 +87,7 @@ impl ForgottenIds {
         }
         self.expiries.remove(&(expires_ms, id));
         if let Some(forgotten) = self.ids.remove(&id) {
-            self.sum.take(forgotten.record(id));
+            self.sum.take(forgotten.digest_hash(id));
         }
         true
     }

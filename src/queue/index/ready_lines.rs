@@ -21,7 +21,7 @@ use crate::jobs::options::{PRIORITY_MAX, Tags};
 use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::hardware::skip_unknown;
-use crate::queue::index::sorted_map::{Ordered, lowest};
+use crate::queue::index::sorted_map::{Ordered, min_of_options};
 use crate::queue::queues::Queue;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{GroupName, JobId, QueueName};
@@ -53,7 +53,7 @@ impl Class {
     }
 
     /// Returns whether a job of this class and size may run on a dedicated worker.
-    pub(in crate::queue) fn asks_for_something(&self, size: &Size) -> bool {
+    pub(in crate::queue) fn has_requirements(&self, size: &Size) -> bool {
         !self.tags.is_empty() || !size.needs.is_empty()
     }
 }
@@ -82,7 +82,7 @@ impl Reach {
     pub(in crate::queue) fn includes(&self, served: &Lane, other: &Lane) -> bool {
         other.class.work == served.class.work
             && other.class.tags.are_among(&self.tags)
-            && (!self.is_dedicated || other.class.asks_for_something(&other.size))
+            && (!self.is_dedicated || other.class.has_requirements(&other.size))
     }
 }
 
@@ -104,7 +104,7 @@ impl Lane {
     }
 
     /// Returns a key between the lines of this class and those of the next.
-    pub(in crate::queue) fn after(queue: QueueName, rank: u8, class: Class) -> Self {
+    pub(in crate::queue) fn key_after_class(queue: QueueName, rank: u8, class: Class) -> Self {
         let size = Size { extra_slots: u32::MAX, ..Size::PLAIN };
         Self { queue, rank, class, is_suspect: true, size }
     }
@@ -115,13 +115,13 @@ impl Lane {
     }
 
     /// Returns whether the line has tags or a size. A queue can have many such lines.
-    fn is_special(&self) -> bool {
+    fn has_tags_or_size(&self) -> bool {
         !self.class.tags.is_empty() || !self.size.is_plain()
     }
 
     /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
     /// Other jobs must not starve suspects, and small jobs must not starve large ones.
-    pub(in crate::queue) fn outweighs(&self, other: &Self, is_wide: bool) -> bool {
+    pub(in crate::queue) fn can_use_turn_of(&self, other: &Self, is_wide: bool) -> bool {
         let has_size = other.size.is_plain()
             || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
             || is_planted(Bug::SmallJobsUseTurn);
@@ -160,7 +160,7 @@ impl Lane {
 pub(crate) struct Turn(u64);
 
 impl Turn {
-    fn of_start(number: u64) -> Self {
+    fn for_start(number: u64) -> Self {
         Self(2 * number + 1)
     }
 
@@ -171,7 +171,7 @@ impl Turn {
         Self(self.0 & !1)
     }
 
-    pub(in crate::queue) fn record(self, salt: u128) -> u128 {
+    pub(in crate::queue) fn digest_hash(self, salt: u128) -> u128 {
         salt.wrapping_mul(u128::from(self.0))
     }
 }
@@ -234,19 +234,19 @@ impl Line {
     }
 
     /// Recomputes the fields that depend on the line's contents.
-    fn settle(&mut self, rank: u8) {
+    fn recompute(&mut self, rank: u8) {
         let job = self.jobs.get_min().map(|(sequence, _)| *sequence);
         let group = (!self.groups.is_empty()).then(|| self.groups.get_min()).flatten();
-        let first = lowest(job, group.map(|(position, _)| position.sequence));
+        let first = min_of_options(job, group.map(|(position, _)| position.sequence));
         self.front = first.map(|sequence| Position { rank, turn: self.turn, sequence });
         if job.is_none() {
             self.ungrouped_turn = Turn(0);
         }
     }
 
-    fn record(&self) -> u128 {
-        let ungrouped = self.ungrouped_turn.record(self.salt.swap_bytes() | 1);
-        self.front.map_or(0, |_| self.turn.record(self.salt).wrapping_add(ungrouped))
+    fn digest_hash(&self) -> u128 {
+        let ungrouped = self.ungrouped_turn.digest_hash(self.salt.swap_bytes() | 1);
+        self.front.map_or(0, |_| self.turn.digest_hash(self.salt).wrapping_add(ungrouped))
     }
 }
 
@@ -261,13 +261,13 @@ pub type Fronts = OrdMap<Class, Ordered<Position, QueueName>>;
 ///   many tags do not slow down opening or closing a queue.
 /// - `other_fronts` takes the place of `fronts` for the lines of suspects and of sized jobs. Its
 ///   key says which they are. No entry is empty.
-/// - `wide` lists the queues that are open and wide ([`Queue::is_wide`]).
+/// - `wide_queues` lists the queues that are open and wide ([`Queue::is_wide`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct ReadyLines {
     lines: OrdMap<Lane, Line>,
     fronts: Fronts,
     other_fronts: OrdMap<(bool, Size), Fronts>,
-    wide: OrdMap<QueueName, ()>,
+    wide_queues: OrdMap<QueueName, ()>,
     /// The number of starts since turns were introduced.
     starts: u64,
     sum: Sum,
@@ -326,8 +326,8 @@ impl ReadyLines {
         }
     }
 
-    pub(in crate::queue) fn wide(&self) -> &OrdMap<QueueName, ()> {
-        &self.wide
+    pub(in crate::queue) fn wide_queues(&self) -> &OrdMap<QueueName, ()> {
+        &self.wide_queues
     }
 
     pub(in crate::queue) fn starts(&self) -> u64 {
@@ -335,18 +335,18 @@ impl ReadyLines {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value().wrapping_add(STARTS_SALT.wrapping_mul(u128::from(self.starts)))
     }
 
     /// Returns the turn that the next start gives.
     pub(in crate::queue) fn next_turn(&self) -> Turn {
-        Turn::of_start(self.starts + 1)
+        Turn::for_start(self.starts + 1)
     }
 
     /// Returns the turn of a group that joins a line now.
     pub(in crate::queue) fn newcomer_turn(&self, lane: &Lane) -> Turn {
-        self.lines.get(lane).map_or(Turn::of_start(self.starts), Line::turn).for_newcomer()
+        self.lines.get(lane).map_or(Turn::for_start(self.starts), Line::turn).for_newcomer()
     }
 
     /// Adds a job that has no group.
@@ -367,7 +367,7 @@ impl ReadyLines {
             line.jobs.insert(sequence, id);
             return;
         }
-        self.change(lane, queue, Missing::Create, |line| {
+        self.change(lane, queue, IfMissing::Create, |line| {
             if line.jobs.is_empty() {
                 line.ungrouped_turn = line.turn.for_newcomer();
             }
@@ -376,7 +376,7 @@ impl ReadyLines {
     }
 
     pub(in crate::queue) fn remove_job(&mut self, lane: &Lane, queue: &mut Queue, sequence: u64) {
-        self.change(lane, queue, Missing::Create, |line| {
+        self.change(lane, queue, IfMissing::Create, |line| {
             line.jobs.remove(&sequence).expect("a ready job is in its line");
         });
     }
@@ -388,12 +388,12 @@ impl ReadyLines {
         position: Position,
         front: GroupFront,
     ) {
-        self.change(lane, queue, Missing::Create, |line| _ = line.groups.insert(position, front));
+        self.change(lane, queue, IfMissing::Create, |line| _ = line.groups.insert(position, front));
     }
 
     /// Records that the sizes of a group's jobs may have changed.
     pub(in crate::queue) fn touch_group(&mut self, lane: &Lane, queue: &mut Queue, at: Position) {
-        self.change(lane, queue, Missing::Skip, |line| line.groups.touch(&at));
+        self.change(lane, queue, IfMissing::Skip, |line| line.groups.touch(&at));
     }
 
     pub(in crate::queue) fn remove_group(
@@ -402,14 +402,14 @@ impl ReadyLines {
         queue: &mut Queue,
         position: Position,
     ) {
-        self.change(lane, queue, Missing::Create, |line| {
+        self.change(lane, queue, IfMissing::Create, |line| {
             line.groups.remove(&position).expect("an open group is in its line");
         });
     }
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
-    /// [`Lane::outweighs`] has the exceptions.
+    /// [`Lane::can_use_turn_of`] has the exceptions.
     pub(in crate::queue) fn take_turn(
         &mut self,
         lane: &Lane,
@@ -429,11 +429,11 @@ impl ReadyLines {
             return;
         }
         // The started job has left its line, so `tagged_lines` may no longer count that line.
-        if queue.tagged_lines == 0 && !lane.is_special() && !lane.is_suspect {
-            return self.change(lane, queue, Missing::Skip, move_back);
+        if queue.tagged_lines == 0 && !lane.has_tags_or_size() && !lane.is_suspect {
+            return self.change(lane, queue, IfMissing::Skip, move_back);
         }
         for lane in self.lanes_for(lane, queue, &reach()) {
-            self.change(&lane, queue, Missing::Skip, move_back);
+            self.change(&lane, queue, IfMissing::Skip, move_back);
         }
     }
 
@@ -453,11 +453,13 @@ impl ReadyLines {
             });
             let own = own.into_iter().flatten().map(|(other, _)| other.clone());
             let all = plain.flat_map(Lane::with_and_without_suspects).chain(own);
-            return all.filter(|it| lane.outweighs(it, true) && reach.includes(lane, it)).collect();
+            return all
+                .filter(|it| lane.can_use_turn_of(it, true) && reach.includes(lane, it))
+                .collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes = lanes.filter(|other| other.rank == lane.rank && reach.includes(lane, other));
-        lanes.filter(|other| lane.outweighs(other, false)).cloned().collect()
+        lanes.filter(|other| lane.can_use_turn_of(other, false)).cloned().collect()
     }
 
     /// Sets the number of starts from an image.
@@ -472,7 +474,7 @@ impl ReadyLines {
         queue: &mut Queue,
         turns: (Turn, Turn),
     ) {
-        self.change(lane, queue, Missing::Skip, |line| (line.turn, line.ungrouped_turn) = turns);
+        self.change(lane, queue, IfMissing::Skip, |line| (line.turn, line.ungrouped_turn) = turns);
     }
 
     /// Changes a line, updates `fronts` and the digest, and drops the line if it becomes empty.
@@ -480,25 +482,25 @@ impl ReadyLines {
         &mut self,
         lane: &Lane,
         queue: &mut Queue,
-        missing: Missing,
+        missing: IfMissing,
         change: impl FnOnce(&mut Line),
     ) {
         let line = match (self.lines.get_mut(lane), missing) {
             (Some(line), _) => line,
-            (None, Missing::Skip) => return,
-            (None, Missing::Create) => {
+            (None, IfMissing::Skip) => return,
+            (None, IfMissing::Create) => {
                 self.count_line(lane, queue, true);
-                let turn = Turn::of_start(self.starts).for_newcomer();
+                let turn = Turn::for_start(self.starts).for_newcomer();
                 self.lines.entry(lane.clone()).or_insert(Line::new(lane, turn))
             }
         };
         let before = line.front;
-        self.sum.take(line.record());
+        self.sum.take(line.digest_hash());
         change(line);
-        line.settle(lane.rank);
-        self.sum.add(line.record());
+        line.recompute(lane.rank);
+        self.sum.add(line.digest_hash());
         let after = line.front;
-        if queue.is_open() && (!lane.is_special() || !queue.is_wide()) {
+        if queue.is_open() && (!lane.has_tags_or_size() || !queue.is_wide()) {
             self.move_line(lane, before, after);
         }
         if after.is_none() {
@@ -511,7 +513,7 @@ impl ReadyLines {
     /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
     /// lines.
     fn count_line(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
-        if !lane.is_special() {
+        if !lane.has_tags_or_size() {
             return;
         }
         let was_wide = queue.is_wide();
@@ -519,21 +521,21 @@ impl ReadyLines {
         if was_wide == queue.is_wide() || !queue.is_open() {
             return;
         }
-        let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| lane.is_special());
+        let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| lane.has_tags_or_size());
         let tagged = tagged.map(|(lane, line)| (lane.clone(), line.front)).collect();
-        self.list(tagged, was_wide);
+        self.set_listed(tagged, was_wide);
         match was_wide {
-            true => self.wide.remove(&lane.queue),
-            false => self.wide.insert(lane.queue.clone(), ()),
+            true => self.wide_queues.remove(&lane.queue),
+            false => self.wide_queues.insert(lane.queue.clone(), ()),
         };
     }
 
     /// Shows or hides a queue's lines, after [`Queue::is_open`] has changed.
-    pub(in crate::queue) fn follow_queue(&mut self, name: &QueueName, queue: &Queue) {
+    pub(in crate::queue) fn sync_queue(&mut self, name: &QueueName, queue: &Queue) {
         let is_open = queue.is_open();
         if !queue.is_wide() {
             let all = self.lines_of(name).map(|(lane, line)| (lane.clone(), line.front)).collect();
-            return self.list(all, is_open);
+            return self.set_listed(all, is_open);
         }
         let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
@@ -544,15 +546,15 @@ impl ReadyLines {
             let front = self.lines.get(&lane)?.front;
             Some((lane, front))
         });
-        self.list(untagged.collect(), is_open);
+        self.set_listed(untagged.collect(), is_open);
         match is_open {
-            true => self.wide.insert(name.clone(), ()),
-            false => self.wide.remove(name),
+            true => self.wide_queues.insert(name.clone(), ()),
+            false => self.wide_queues.remove(name),
         };
     }
 
     /// Adds lines to `fronts`, or removes them.
-    fn list(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
+    fn set_listed(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
         for (lane, front) in lines {
             let (before, after) = if is_listed { (None, front) } else { (front, None) };
             self.move_line(&lane, before, after);
@@ -562,7 +564,7 @@ impl ReadyLines {
 
 /// What [`ReadyLines::change`] does if the line does not exist.
 #[derive(Clone, Copy)]
-enum Missing {
+enum IfMissing {
     Create,
     Skip,
 }

@@ -20,7 +20,7 @@ pub(in crate::queue) enum InputUse {
 impl InputUse {
     /// A failed job that is past its own retention limit keeps no inputs. Otherwise failed jobs
     /// could retain each other forever.
-    pub(in crate::queue) fn of(job: &Job) -> Self {
+    pub(in crate::queue) fn from_job(job: &Job) -> Self {
         match job.status {
             _ if !job.has_inputs() => Self::Done,
             Status::Pending | Status::Running => Self::Unfinished,
@@ -84,16 +84,16 @@ impl Relations {
 
     /// Updates the dependents after a job's [`InputUse`] has changed.
     pub(in crate::queue) fn update_dependent(&mut self, job: &Job) {
-        self.set_dependent(job, Some(InputUse::of(job)));
+        self.set_dependent(job, Some(InputUse::from_job(job)));
     }
 
     fn set_dependent(&mut self, job: &Job, usage: Option<InputUse>) {
         let id_if = |wanted| (usage == Some(wanted)).then_some(job.id);
         for id in job.options().after.as_slice() {
             let key = (*id, job.sequence);
-            set(&mut self.dependents, key, id_if(InputUse::Unfinished));
-            set(&mut self.failed_dependents, key, id_if(InputUse::Failed));
-            set(&mut self.done_dependents, key, id_if(InputUse::Done));
+            insert_or_remove(&mut self.dependents, key, id_if(InputUse::Unfinished));
+            insert_or_remove(&mut self.failed_dependents, key, id_if(InputUse::Failed));
+            insert_or_remove(&mut self.done_dependents, key, id_if(InputUse::Done));
         }
     }
 
@@ -162,12 +162,20 @@ impl Relations {
 
     /// Records a reader's use of the jobs that are retained for it, or `None` if there are none.
     pub(in crate::queue) fn set_reader(&mut self, reader: JobId, usage: Option<InputUse>) {
-        set(&mut self.failed_readers, reader, (usage == Some(InputUse::Failed)).then_some(()));
-        set(&mut self.finished_readers, reader, (usage == Some(InputUse::Done)).then_some(()));
+        insert_or_remove(
+            &mut self.failed_readers,
+            reader,
+            (usage == Some(InputUse::Failed)).then_some(()),
+        );
+        insert_or_remove(
+            &mut self.finished_readers,
+            reader,
+            (usage == Some(InputUse::Done)).then_some(()),
+        );
     }
 
     pub(in crate::queue) fn set_has_orphans(&mut self, array: JobId, has_orphans: bool) {
-        set(&mut self.arrays_with_orphans, array, has_orphans.then_some(()));
+        insert_or_remove(&mut self.arrays_with_orphans, array, has_orphans.then_some(()));
     }
 
     pub(in crate::queue) fn first_array_with_orphans(&self) -> Option<JobId> {
@@ -184,7 +192,7 @@ impl Relations {
 }
 
 /// Inserts a key if it has a value, and removes it otherwise.
-fn set<K: Ord + Clone, V: Clone>(map: &mut Ordered<K, V>, key: K, value: Option<V>) {
+fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut Ordered<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
         None if map.is_empty() => {}

@@ -32,14 +32,14 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    fn record(&self) -> u128 {
+    fn digest_hash(&self) -> u128 {
         let mut fold = Fold::new(b'G');
         fold.id(&self.job.0).fence(self.fence).u64(self.extra_slots.into());
-        record(fold, &self.worker, &self.resources)
+        digest_hash(fold, &self.worker, &self.resources)
     }
 }
 
-fn record(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
+fn digest_hash(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
     fold.bytes(worker.as_str().as_bytes());
     for (name, resource) in resources.iter() {
         fold.bytes(name.as_bytes()).u64(resource.amount()).u64(resource.devices().len() as u64);
@@ -48,22 +48,27 @@ fn record(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
     fold.finish()
 }
 
-fn weight(resources: &Resources) -> u64 {
-    RECORD_BYTES + resources.memory() as u64
+fn accounted_bytes(resources: &Resources) -> u64 {
+    RECORD_BYTES + resources.memory_bytes() as u64
 }
 
 /// The sum of the grants of one worker name. No number in a map is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Held {
+struct Allocated {
     extra_slots: u32,
     amounts: BTreeMap<String, u64>,
     /// The number of holders, by resource and device.
     devices: BTreeMap<(String, String), u64>,
 }
 
-impl Held {
+impl Allocated {
     fn count(&mut self, grant: &Grant, is_added: bool) {
-        fn change<K: Ord + Clone>(all: &mut BTreeMap<K, u64>, key: &K, by: u64, is_added: bool) {
+        fn adjust_count<K: Ord + Clone>(
+            all: &mut BTreeMap<K, u64>,
+            key: &K,
+            by: u64,
+            is_added: bool,
+        ) {
             let count = all.entry(key.clone()).or_default();
             *count = if is_added { *count + by } else { *count - by };
             if *count == 0 {
@@ -75,9 +80,9 @@ impl Held {
             false => self.extra_slots -= grant.extra_slots,
         }
         for (name, resource) in grant.resources.iter() {
-            change(&mut self.amounts, &name.to_owned(), resource.amount(), is_added);
+            adjust_count(&mut self.amounts, &name.to_owned(), resource.amount(), is_added);
             for device in resource.devices() {
-                change(&mut self.devices, &(name.to_owned(), device.clone()), 1, is_added);
+                adjust_count(&mut self.devices, &(name.to_owned(), device.clone()), 1, is_added);
             }
         }
     }
@@ -121,7 +126,7 @@ pub(in crate::queue) enum ResourceRecord {
 pub(crate) struct Allocations {
     offers: OrdMap<WorkerId, Arc<Resources>>,
     grants: OrdMap<JobId, Arc<Grant>>,
-    held: OrdMap<WorkerId, Arc<Held>>,
+    held: OrdMap<WorkerId, Arc<Allocated>>,
     /// Dropped by [`Allocations::set_offer`], which is called whenever a process comes or goes.
     hardware: Memo<Arc<OnceLock<Hardware>>>,
     bytes: u64,
@@ -145,12 +150,12 @@ impl Allocations {
     pub(in crate::queue) fn set_offer(&mut self, worker: &WorkerId, offer: Resources) {
         self.hardware = Memo::default();
         if let Some(former) = self.offers.remove(worker) {
-            self.sum.take(record(Fold::new(b'O'), worker, &former));
-            self.bytes -= weight(&former);
+            self.sum.take(digest_hash(Fold::new(b'O'), worker, &former));
+            self.bytes -= accounted_bytes(&former);
         }
         if !offer.is_empty() {
-            self.sum.add(record(Fold::new(b'O'), worker, &offer));
-            self.bytes += weight(&offer);
+            self.sum.add(digest_hash(Fold::new(b'O'), worker, &offer));
+            self.bytes += accounted_bytes(&offer);
             self.offers.insert(worker.clone(), Arc::new(offer));
         }
     }
@@ -173,14 +178,14 @@ impl Allocations {
 
     /// Returns the free part of every resource that a worker offers.
     pub(crate) fn free(&self, worker: &WorkerId) -> Resources {
-        let nothing = Held::default();
+        let nothing = Allocated::default();
         let held = self.held.get(worker).map_or(&nothing, |held| held);
         let offered = self.offer_of(worker).into_iter().flat_map(Resources::iter);
         offered.map(|(name, resource)| (name.to_owned(), held.free(name, resource))).collect()
     }
 
     /// Returns the amounts of [`Allocations::free`], with this many slots.
-    pub(in crate::queue) fn room(&self, worker: &WorkerId, slots: u32) -> Room {
+    pub(in crate::queue) fn free_capacity(&self, worker: &WorkerId, slots: u32) -> Room {
         let mut room = Room::new(slots, self.offer_of(worker).unwrap_or(&Resources::NONE));
         if let Some(held) = self.held.get(worker) {
             for (name, amount) in &mut room.amounts {
@@ -206,7 +211,7 @@ impl Allocations {
     }
 
     /// Returns whether a grant from an image can be added to its worker's sums.
-    pub(in crate::queue) fn can_count(&self, grant: &Grant) -> bool {
+    pub(in crate::queue) fn can_add(&self, grant: &Grant) -> bool {
         self.held.get(&grant.worker).is_none_or(|held| {
             held.extra_slots <= u32::MAX / 2 && held.amounts.values().all(|it| *it <= u64::MAX / 2)
         })
@@ -215,8 +220,8 @@ impl Allocations {
     /// Adds a grant, or replaces the job's grant.
     pub(in crate::queue) fn put(&mut self, grant: Grant) {
         self.remove(grant.job);
-        self.sum.add(grant.record());
-        self.bytes += weight(&grant.resources);
+        self.sum.add(grant.digest_hash());
+        self.bytes += accounted_bytes(&grant.resources);
         Arc::make_mut(self.held.entry(grant.worker.clone()).or_default()).count(&grant, true);
         self.grants.insert(grant.job, Arc::new(grant));
     }
@@ -226,11 +231,11 @@ impl Allocations {
         else {
             return;
         };
-        self.sum.take(grant.record());
-        self.bytes -= weight(&grant.resources);
+        self.sum.take(grant.digest_hash());
+        self.bytes -= accounted_bytes(&grant.resources);
         let held = Arc::make_mut(self.held.get_mut(&grant.worker).expect("a grant is counted"));
         held.count(&grant, false);
-        if *held == Held::default() {
+        if *held == Allocated::default() {
             self.held.remove(&grant.worker);
         }
     }
@@ -240,7 +245,7 @@ impl Allocations {
     }
 
     /// Returns the contribution to the digest.
-    pub(in crate::queue) fn sum(&self) -> u128 {
+    pub(in crate::queue) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 }
@@ -267,7 +272,7 @@ impl Room {
     }
 
     /// Like [`Room::fits`], for a point with the same names as `names`.
-    pub(in crate::queue) fn holds(&self, names: &Size, point: &Point) -> bool {
+    pub(in crate::queue) fn fits_point(&self, names: &Size, point: &Point) -> bool {
         point.slots() <= u64::from(self.slots)
             && point.needs(names).all(|(name, amount)| amount <= self.amount(name))
     }
@@ -277,7 +282,7 @@ impl Room {
     }
 
     /// Subtracts as much of a size as there is.
-    pub(in crate::queue) fn take(&mut self, size: &Size) {
+    pub(in crate::queue) fn subtract(&mut self, size: &Size) {
         self.slots = self.slots.saturating_sub(size.slots());
         for (name, amount) in &mut self.amounts {
             *amount = amount.saturating_sub(size.needs.get(name));

@@ -38,7 +38,7 @@ struct RetainedSize {
 }
 
 impl RetainedSize {
-    fn of(job: &Job) -> Self {
+    fn from_job(job: &Job) -> Self {
         Self {
             memory_bytes: job.weight() - job.stored_bytes(),
             disk_output_bytes: job.stored_output_len() as u64,
@@ -66,13 +66,14 @@ impl RetainedSize {
 }
 
 impl Results {
-    pub(super) fn enter(&mut self, job: &Job) {
+    pub(super) fn add(&mut self, job: &Job) {
         if let Some(output) = job.kept_output() {
             self.outputs.insert(job.id, ());
-            self.retry_output_bytes += if job.ending.is_none() { output.weight() } else { 0 };
+            self.retry_output_bytes +=
+                if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
-            let size = RetainedSize::of(job);
+            let size = RetainedSize::from_job(job);
             if let Some(array) = job.spare_of() {
                 self.spares.insert(ending.order, job.id);
                 self.array_spares.insert((array, ending.order), job.id);
@@ -85,13 +86,14 @@ impl Results {
         }
     }
 
-    pub(super) fn leave(&mut self, job: &Job) {
+    pub(super) fn remove(&mut self, job: &Job) {
         if let Some(output) = job.kept_output() {
             self.outputs.remove(&job.id);
-            self.retry_output_bytes -= if job.ending.is_none() { output.weight() } else { 0 };
+            self.retry_output_bytes -=
+                if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
-            let size = RetainedSize::of(job);
+            let size = RetainedSize::from_job(job);
             if let Some(array) = job.spare_of() {
                 self.spares.remove(&ending.order);
                 self.array_spares.remove(&(array, ending.order));
@@ -120,17 +122,18 @@ impl Results {
     /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
-        job.retained_for().is_some() || self.retained_size.plus(RetainedSize::of(job)).fits(limits)
+        job.retained_for().is_some()
+            || self.retained_size.plus(RetainedSize::from_job(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if there were no spares.
     pub(in crate::queue) fn can_retain_without_spares(&self, job: &Job, limits: &Limits) -> bool {
-        self.retained_size.minus(self.spare_size).plus(RetainedSize::of(job)).fits(limits)
+        self.retained_size.minus(self.spare_size).plus(RetainedSize::from_job(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if no other job were retained.
     pub(in crate::queue) fn can_retain_alone(job: &Job, limits: &Limits) -> bool {
-        RetainedSize::of(job).fits(limits)
+        RetainedSize::from_job(job).fits(limits)
     }
 
     /// Returns whether the budget was lowered below the size of the retained jobs.

@@ -17,7 +17,7 @@ pub(in crate::queue) struct Point([u64; 1 + NAMES_MAX]);
 impl Point {
     /// Lists the amounts in the order of their names. Such points are comparable only if their
     /// sizes have the same names, as in one ready line.
-    pub(in crate::queue) fn of(size: &Size) -> Self {
+    pub(in crate::queue) fn from_size(size: &Size) -> Self {
         let mut point = Self::default();
         let amounts = std::iter::once(size.slots().into()).chain(size.needs.iter().map(|it| it.1));
         point.0.iter_mut().zip(amounts).for_each(|(place, amount)| *place = amount);
@@ -26,7 +26,7 @@ impl Point {
 
     /// Places each amount by a hash of its name, so that any two such points are comparable. Names
     /// may share a place, so a comparison can prove only that a job does *not* fit.
-    pub(in crate::queue) fn hashed<'a>(
+    pub(in crate::queue) fn from_hashed_names<'a>(
         slots: u64,
         amounts: impl Iterator<Item = (&'a str, u64)>,
     ) -> Self {
@@ -50,7 +50,7 @@ impl Point {
         slots
     }
 
-    /// Names the amounts of a point from [`Point::of`], given a size with the same names.
+    /// Names the amounts of a point from [`Point::from_size`], given a size with the same names.
     pub(in crate::queue) fn needs<'a>(
         &self,
         names: &'a Size,
@@ -81,7 +81,7 @@ pub(in crate::queue) enum Side {
 
 impl Side {
     /// Returns whether `point` makes `other` redundant.
-    fn hides(self, point: &Point, other: &Point) -> bool {
+    fn dominates(self, point: &Point, other: &Point) -> bool {
         match self {
             Self::Smallest => point.is_within(other),
             Self::Largest => other.is_within(point),
@@ -90,10 +90,10 @@ impl Side {
 
     /// Adds a point to a skyline.
     pub(in crate::queue) fn add(self, skyline: &mut Vec<Point>, mut point: Point) {
-        if skyline.iter().any(|it| self.hides(it, &point)) {
+        if skyline.iter().any(|it| self.dominates(it, &point)) {
             return;
         }
-        skyline.retain(|it| !self.hides(&point, it));
+        skyline.retain(|it| !self.dominates(&point, it));
         if skyline.len() == POINTS_MAX
             && let Some(nearest) = skyline.iter().min_by_key(|it| it.distance(&point)).copied()
         {
@@ -103,7 +103,7 @@ impl Side {
                     Self::Largest => other.max(*own),
                 };
             }
-            skyline.retain(|it| !self.hides(&point, it));
+            skyline.retain(|it| !self.dominates(&point, it));
         }
         skyline.push(point);
     }
@@ -111,7 +111,7 @@ impl Side {
 
 /// Decides whether a search is interested in a point. If it rejects a point of a skyline, it must
 /// also reject every point that this one hides.
-pub(in crate::queue) type Wanted<'a> = dyn FnMut(&Point) -> bool + 'a;
+pub(in crate::queue) type PointFilter<'a> = dyn FnMut(&Point) -> bool + 'a;
 
 /// Provides the points of the entries of an [`Ordered`](super::sorted_map::Ordered) map.
 ///
@@ -121,7 +121,7 @@ pub(in crate::queue) trait Points<K, V> {
     const SIDE: Side;
 
     /// Returns whether any point of an entry is wanted.
-    fn any(&self, key: &K, value: &V, wanted: &mut Wanted<'_>) -> bool;
+    fn any(&self, key: &K, value: &V, wanted: &mut PointFilter<'_>) -> bool;
 }
 
 #[cfg(test)]
@@ -141,7 +141,7 @@ mod tests {
                 let mut skyline = Vec::new();
                 amounts.iter().for_each(|it| side.add(&mut skyline, point(it)));
                 prop_assert!(skyline.len() <= POINTS_MAX);
-                let is_hidden = |it| skyline.iter().any(|kept| side.hides(kept, &point(it)));
+                let is_hidden = |it| skyline.iter().any(|kept| side.dominates(kept, &point(it)));
                 prop_assert!(amounts.iter().all(is_hidden));
             }
         }

@@ -11,14 +11,14 @@ use std::sync::OnceLock;
 
 use triomphe::Arc;
 
-use crate::queue::index::skyline::{Point, Points, Wanted};
+use crate::queue::index::skyline::{Point, PointFilter, Points};
 
 /// Maximum number of keys per leaf or children per branch. Wider nodes flatten the tree. Narrower
 /// nodes are cheaper to copy on the first write after a clone.
 const WIDTH: usize = 64;
 
 /// Below this size, a node is merged with a neighbour that has enough room.
-const NARROW: usize = WIDTH / 4;
+const MERGE_WIDTH: usize = WIDTH / 4;
 
 /// A taller tree would have more keys than memory has bytes.
 const HEIGHT_MAX: usize = 16;
@@ -146,7 +146,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Branch(children) => node = &*children.get(child_of(children, key))?.1,
+                Node::Branch(children) => node = &*children.get(child_index(children, key))?.1,
                 Node::Leaf(pairs) => {
                     let at = find(pairs, key).ok()?;
                     return pairs.get(at).map(|(_, value)| value);
@@ -171,7 +171,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
         loop {
             match node {
                 Node::Branch(children) => {
-                    let at = child_of(children, key);
+                    let at = child_index(children, key);
                     node = Link::make_mut(&mut children.get_mut(at)?.1);
                 }
                 Node::Leaf(pairs) => {
@@ -281,7 +281,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
 
 /// Returns the lower of two minima, either of which may come from an empty map.
 #[inline]
-pub(in crate::queue) fn lowest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+pub(in crate::queue) fn min_of_options<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
         (one, other) => one.or(other),
@@ -289,7 +289,7 @@ pub(in crate::queue) fn lowest<T: Ord>(one: Option<T>, other: Option<T>) -> Opti
 }
 
 /// Returns the child that would contain a key.
-fn child_of<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -> usize {
+fn child_index<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -> usize {
     // Most lookups are for new keys, which are among the highest.
     if let [_, .., (last, _)] = children
         && last.borrow() <= key
@@ -365,7 +365,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                 true
             }
             Self::Branch(children) => {
-                let last = child_of(children, key);
+                let last = child_index(children, key);
                 children.iter().take(last + 1).all(|(_, it)| it.count_below(key, count, leaves))
             }
         }
@@ -379,16 +379,18 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                     let (_, there) = pairs.get_mut(at).expect("it was found there");
                     Inserted::Replaced(std::mem::replace(there, value))
                 }
-                Err(at) => Inserted::of(put(pairs, at, (key, value), is_last).map(Self::Leaf)),
+                Err(at) => {
+                    Inserted::from_split(put(pairs, at, (key, value), is_last).map(Self::Leaf))
+                }
             },
             Self::Branch(children) => {
-                let at = child_of(children, &key);
+                let at = child_index(children, &key);
                 let is_last_child = is_last && at + 1 == children.len();
                 let (_, child) = children.get_mut(at).expect("a branch has a child");
                 match Link::make_mut(child).insert(key, value, is_last_child) {
                     Inserted::Split(key, node) => {
                         let right = put(children, at + 1, (key, Link::new(node)), is_last);
-                        Inserted::of(right.map(Self::Branch))
+                        Inserted::from_split(right.map(Self::Branch))
                     }
                     done @ (Inserted::Replaced(_) | Inserted::Added) => done,
                 }
@@ -406,13 +408,13 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                 Some(pairs.remove(at).1)
             }
             Self::Branch(children) => {
-                let at = child_of(children, key);
+                let at = child_index(children, key);
                 let child = Link::make_mut(&mut children.get_mut(at)?.1);
                 let removed = child.remove(key)?;
                 if child.len() == 0 {
                     children.remove(at);
-                } else if child.len() < NARROW {
-                    join(children, at);
+                } else if child.len() < MERGE_WIDTH {
+                    merge_with_neighbour(children, at);
                 }
                 Some(removed)
             }
@@ -421,9 +423,9 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
 }
 
 /// Merges a narrow child with a neighbour, if both fit in one node with room to grow.
-fn join<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
+fn merge_with_neighbour<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
     let len_at = |at: usize| children.get(at).map_or(WIDTH, |(_, child)| child.len());
-    let fits = |left: usize| len_at(left) + len_at(left + 1) <= WIDTH - NARROW;
+    let fits = |left: usize| len_at(left) + len_at(left + 1) <= WIDTH - MERGE_WIDTH;
     let left = match at.checked_sub(1).filter(|left| fits(*left)) {
         Some(left) => left,
         None if fits(at) => at,
@@ -447,7 +449,7 @@ fn join<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
 }
 
 impl<K: Clone, V> Inserted<K, V> {
-    fn of(next: Option<Node<K, V>>) -> Self
+    fn from_split(next: Option<Node<K, V>>) -> Self
     where
         K: Ord,
         V: Clone,
@@ -471,7 +473,7 @@ pub struct Iter<'a, K, V> {
 
 impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
     /// Iterates over sorted pairs that are stored outside a map.
-    pub(in crate::queue) fn over(pairs: &'a [(K, V)]) -> Self {
+    pub(in crate::queue) fn from_slice(pairs: &'a [(K, V)]) -> Self {
         Self { above: Vec::new(), leaf: pairs.iter() }
     }
 
@@ -497,7 +499,11 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
 
     /// Skips the entries before the next one that has a wanted point. It enters a node only if the
     /// node's skyline has such a point.
-    pub(in crate::queue) fn seek(&mut self, points: &impl Points<K, V>, wanted: &mut Wanted<'_>) {
+    pub(in crate::queue) fn seek(
+        &mut self,
+        points: &impl Points<K, V>,
+        wanted: &mut PointFilter<'_>,
+    ) {
         loop {
             while let Some((key, value)) = self.leaf.as_slice().first() {
                 #[cfg(test)]
@@ -533,7 +539,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
                     return;
                 }
                 Node::Branch(children) => {
-                    let at = after.map_or(0, |key| child_of(children, key));
+                    let at = after.map_or(0, |key| child_index(children, key));
                     let mut rest = children.get(at..).unwrap_or_default().iter();
                     let Some((_, child)) = rest.next() else { return };
                     self.above.push(rest);
@@ -587,7 +593,7 @@ impl<'a, K: Ord + Clone, V: Clone> Down<'a, K, V> {
                 }
                 Node::Branch(children) => {
                     let last = children.len().saturating_sub(1);
-                    let at = before.map_or(last, |key| child_of(children, key));
+                    let at = before.map_or(last, |key| child_index(children, key));
                     let mut rest = children.get(..=at).unwrap_or_default().iter();
                     let Some((_, child)) = rest.next_back() else { return };
                     self.below.push(rest);
@@ -763,6 +769,6 @@ mod tests {
         let mut map = Ordered::new();
         (0..100_000).for_each(|key| _ = map.insert(key, key));
         (0..100_000).filter(|key| key % 100 != 0).for_each(|key| _ = map.remove(&key));
-        assert!(map.check() < 1000 / NARROW * 2 + 10, "{}", map.check());
+        assert!(map.check() < 1000 / MERGE_WIDTH * 2 + 10, "{}", map.check());
     }
 }

@@ -9,7 +9,7 @@ use crate::types::{CronName, JobId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Submissions {
     all: Ordered<u64, JobId>,
-    of_crons: Ordered<(CronName, u64), JobId>,
+    cron_jobs: Ordered<(CronName, u64), JobId>,
     readers: Ordered<u64, JobId>,
 }
 
@@ -17,7 +17,7 @@ impl Submissions {
     pub(in crate::queue) fn add(&mut self, job: &Job) {
         self.all.insert(job.sequence, job.id);
         if let Some(cron) = &job.options().cron {
-            self.of_crons.insert((cron.name.clone(), job.sequence), job.id);
+            self.cron_jobs.insert((cron.name.clone(), job.sequence), job.id);
         }
         if job.has_inputs() {
             self.readers.insert(job.sequence, job.id);
@@ -27,7 +27,7 @@ impl Submissions {
     pub(in crate::queue) fn remove(&mut self, job: &Job) {
         self.all.remove(&job.sequence);
         if let Some(cron) = &job.options().cron {
-            self.of_crons.remove(&(cron.name.clone(), job.sequence));
+            self.cron_jobs.remove(&(cron.name.clone(), job.sequence));
         }
         if job.has_inputs() {
             self.readers.remove(&job.sequence);
@@ -39,8 +39,8 @@ impl Submissions {
     }
 
     /// Returns the jobs that crons have submitted.
-    pub(in crate::queue) fn of_crons(&self) -> &Ordered<(CronName, u64), JobId> {
-        &self.of_crons
+    pub(in crate::queue) fn cron_jobs(&self) -> &Ordered<(CronName, u64), JobId> {
+        &self.cron_jobs
     }
 
     /// Returns the dependents and callbacks. Every workflow has at least one.

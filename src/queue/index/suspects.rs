@@ -62,7 +62,7 @@ pub(crate) struct Crash {
 }
 
 impl Crash {
-    pub(crate) fn of(machine: &Machine, worker: &Worker) -> Self {
+    pub(crate) fn from_worker(machine: &Machine, worker: &Worker) -> Self {
         let prefetches = machine.level() >= Level::ELEMENTS
             && worker.tags.as_slice().iter().any(|tag| tag.as_str() == PREFETCH_TAG);
         let mut crash = Self {
@@ -150,14 +150,14 @@ impl Job {
 
     /// Records a death that was [`Blame::Unclear`]. A suspect is excused only once, so that a job
     /// that does crash its workers fails in the end.
-    pub(in crate::queue) fn note_unclear_death(&mut self) {
+    pub(in crate::queue) fn record_unclear_death(&mut self) {
         self.with_constraints(|it| {
             (it.had_unclear_death, it.line.is_suspect) = (it.line.is_suspect, true);
         });
     }
 
     /// Makes the previous attempt count neither against the retries nor towards the backoff.
-    pub(in crate::queue) fn note_prefetched_death(&mut self) {
+    pub(in crate::queue) fn record_prefetched_death(&mut self) {
         self.with_extra(|extra| extra.put_off = extra.put_off.saturating_add(1).min(RETRIES_MAX));
         self.with_constraints(|it| it.timed_retries = it.timed_retries.saturating_add(1));
     }
@@ -177,7 +177,7 @@ pub(in crate::queue) struct RunningSuspects(OrdMap<(WorkerId, Fence), JobId>);
 
 impl RunningSuspects {
     /// Returns the suspect that a worker is running. A detached attempt counts once it is adopted.
-    pub(in crate::queue) fn on(&self, worker: &Worker) -> Option<JobId> {
+    pub(in crate::queue) fn on_worker(&self, worker: &Worker) -> Option<JobId> {
         if self.0.is_empty() {
             return None;
         }
@@ -186,13 +186,13 @@ impl RunningSuspects {
         own.find(|((_, fence), _)| worker.running.contains_key(fence)).map(|(_, job)| *job)
     }
 
-    pub(super) fn enter(&mut self, job: &Job) {
+    pub(super) fn add(&mut self, job: &Job) {
         if let Some(key) = key_of(job) {
             self.0.insert(key, job.id);
         }
     }
 
-    pub(super) fn leave(&mut self, job: &Job) {
+    pub(super) fn remove(&mut self, job: &Job) {
         if let Some(key) = key_of(job) {
             self.0.remove(&key).expect("a running suspect is indexed");
         }

@@ -23,7 +23,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    fn record(&self, (queue, key): &Place) -> u128 {
+    fn digest_hash(&self, (queue, key): &Place) -> u128 {
         Fold::new(b'u')
             .bytes(queue.as_str().as_bytes())
             .bytes(key.as_str().as_bytes())
@@ -74,7 +74,7 @@ impl Uniques {
     }
 
     pub(in crate::queue) fn set_released(&mut self, place: Place, job: JobId) {
-        let bytes = weight(&place);
+        let bytes = accounted_bytes(&place);
         if self.released.insert(place, job).is_none() {
             self.bytes += bytes;
         }
@@ -82,7 +82,7 @@ impl Uniques {
 
     pub(in crate::queue) fn clear_released(&mut self, place: &Place) {
         if self.released.remove(place).is_some() {
-            self.bytes -= weight(place);
+            self.bytes -= accounted_bytes(place);
         }
     }
 
@@ -99,8 +99,8 @@ impl Uniques {
     /// Gives a key to a job, replacing any previous lock.
     pub fn lock(&mut self, place: Place, lock: Lock) {
         self.unlock(&place);
-        self.sum.add(lock.record(&place));
-        self.bytes += weight(&place);
+        self.sum.add(lock.digest_hash(&place));
+        self.bytes += accounted_bytes(&place);
         if let Some(until) = lock.until {
             self.expiries.insert((until, place.clone()), ());
         }
@@ -109,8 +109,8 @@ impl Uniques {
 
     pub fn unlock(&mut self, place: &Place) {
         let Some(lock) = self.locks.remove(place) else { return };
-        self.sum.take(lock.record(place));
-        self.bytes -= weight(place);
+        self.sum.take(lock.digest_hash(place));
+        self.bytes -= accounted_bytes(place);
         if let Some(until) = lock.until {
             self.expiries.remove(&(until, place.clone()));
         }
@@ -133,12 +133,12 @@ impl Uniques {
     }
 }
 
-fn weight((queue, key): &Place) -> u64 {
+fn accounted_bytes((queue, key): &Place) -> u64 {
     LOCK_BYTES + (queue.as_str().len() + key.as_str().len()) as u64
 }
 
 /// Returns the weight that a new job's key will add.
 #[must_use]
 pub fn weight_of_new(queue: &QueueName, options: &Options) -> u64 {
-    options.unique.as_ref().map_or(0, |key| weight(&(queue.clone(), key.clone())))
+    options.unique.as_ref().map_or(0, |key| accounted_bytes(&(queue.clone(), key.clone())))
 }

@@ -24,13 +24,13 @@ enum Step {
 ///
 /// Each class found costs one lookup. Each offered tag and each offered kind costs at most one
 /// extra lookup. The number of unoffered classes does not affect the cost.
-pub(in crate::queue) fn offered<'a, T>(
+pub(in crate::queue) fn offered_classes<'a, T>(
     registry: &Registry,
     next: impl Fn(Bound<&Class>) -> Option<(&'a Class, T)>,
 ) -> Vec<(&'a Class, T)> {
     let (mut found, mut from) = (Vec::new(), Bound::Unbounded);
     while let Some((class, of_class)) = next(from.as_ref()) {
-        from = match step(registry, class) {
+        from = match examine_class(registry, class) {
             Step::Offered => {
                 found.push((class, of_class));
                 Bound::Excluded(class.clone())
@@ -42,7 +42,7 @@ pub(in crate::queue) fn offered<'a, T>(
     found
 }
 
-fn step(registry: &Registry, class: &Class) -> Step {
+fn examine_class(registry: &Registry, class: &Class) -> Step {
     #[cfg(test)]
     crate::queue::step_counter::count();
     let (offers, free_tags) = (registry.offers(), registry.free_tags());
@@ -109,7 +109,8 @@ mod tests {
             looks.set(looks.get() + 1);
             classes.range::<Class, _>((from, Bound::Unbounded)).next()
         };
-        let found = offered(registry, next).into_iter().map(|(class, ())| class.clone()).collect();
+        let found =
+            offered_classes(registry, next).into_iter().map(|(class, ())| class.clone()).collect();
         (found, looks.get())
     }
 

@@ -148,7 +148,7 @@ impl Worker {
     }
 
     /// Hashes the fields that rarely change.
-    fn record(&self) -> u128 {
+    fn digest_hash(&self) -> u128 {
         let mut fold = Fold::new(b'w');
         fold.bytes(self.id.as_str().as_bytes())
             .u64(self.incarnation.0)
@@ -178,11 +178,11 @@ impl Worker {
 
 /// Hashes the field that changes with every assignment. `running` is omitted, because the job
 /// hashes cover the same information.
-fn assigned_record(id: &WorkerId, last_assigned: Fence) -> u128 {
+fn assignment_hash(id: &WorkerId, last_assigned: Fence) -> u128 {
     Fold::new(b'a').bytes(id.as_str().as_bytes()).fence(last_assigned).finish()
 }
 
-fn selection_record(id: &WorkerId, selection: &Selection) -> u128 {
+fn selection_hash(id: &WorkerId, selection: &Selection) -> u128 {
     let mut fold = Fold::new(b'Q');
     fold.bytes(id.as_str().as_bytes()).u8(u8::from(selection.dedicated));
     selection.queues.iter().for_each(|queue| _ = fold.bytes(queue.as_str().as_bytes()));
@@ -227,12 +227,13 @@ pub struct Place {
     pub worker: WorkerId,
 }
 
-/// A worker's free room, once the scheduler has computed it. See [`Registry::touch`].
+/// A worker's free room, once the scheduler has computed it. See [`Registry::invalidate_room`].
 pub(in crate::queue) type CachedRoom = Memo<OnceLock<Point>>;
 
 /// All known workers.
 ///
-/// - `gone` contains exactly the lost and departed workers, ordered by time of loss or departure.
+/// - `departed` contains exactly the lost and departed workers, ordered by time of loss or
+///   departure.
 /// - `free` holds the ranks of exactly the workers that are live, open and have a free slot.
 /// - `offers` counts the workers in `free` per kind of job. No count is 0.
 /// - `free_tags` counts the workers in `free` per tag. No count is 0.
@@ -243,7 +244,7 @@ pub(in crate::queue) type CachedRoom = Memo<OnceLock<Point>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registry {
     workers: OrdMap<WorkerId, Arc<Worker>>,
-    gone: OrdMap<(Millis, WorkerId), ()>,
+    departed: OrdMap<(Millis, WorkerId), ()>,
     free: Ordered<Place, CachedRoom>,
     offers: OrdMap<Work, u64>,
     free_tags: OrdMap<Tag, u64>,
@@ -280,7 +281,7 @@ impl Registry {
 
     #[must_use]
     pub fn live(&self) -> u64 {
-        (self.workers.len() - self.gone.len()) as u64
+        (self.workers.len() - self.departed.len()) as u64
     }
 
     #[must_use]
@@ -303,7 +304,7 @@ impl Registry {
         self.free.iter().map(|(place, _)| place)
     }
 
-    pub(in crate::queue) fn free_places(&self) -> &Ordered<Place, CachedRoom> {
+    pub(in crate::queue) fn free_workers(&self) -> &Ordered<Place, CachedRoom> {
         &self.free
     }
 
@@ -312,7 +313,7 @@ impl Registry {
     }
 
     /// Returns whether a free worker accepts every command.
-    pub(in crate::queue) fn has_unselective(&self) -> bool {
+    pub(in crate::queue) fn has_unrestricted_worker(&self) -> bool {
         self.offers.get(&Work::Commands).is_some_and(|count| *count > self.free_selective)
     }
 
@@ -337,7 +338,7 @@ impl Registry {
     ) -> bool {
         let selects = |Selection { queues, dedicated }: &Selection| {
             (queues.is_empty() || queue.is_some_and(|queue| queues.contains(queue)))
-                && (!dedicated || class.asks_for_something(size))
+                && (!dedicated || class.has_requirements(size))
         };
         worker.takes(class) && self.selection(&worker.id).is_none_or(selects)
     }
@@ -346,32 +347,32 @@ impl Registry {
         self.accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
     }
 
-    pub(in crate::queue) fn reach(&self, worker: &Worker) -> Reach {
+    pub(in crate::queue) fn lane_scope(&self, worker: &Worker) -> Reach {
         let is_dedicated = self.selection(&worker.id).is_some_and(|it| it.dedicated);
         Reach { tags: worker.tags.clone(), is_dedicated }
     }
 
     /// Replaces a worker's selection.
-    pub(in crate::queue) fn select(&mut self, id: &WorkerId, selection: Selection) {
+    pub(in crate::queue) fn set_selection(&mut self, id: &WorkerId, selection: Selection) {
         if selection.is_empty() && self.selection(id).is_none() {
             return;
         }
         let free = self.workers.get(id).filter(|worker| worker.is_free()).cloned();
         free.iter().for_each(|worker| self.withdraw_offer(worker));
         if let Some(former) = self.selections.remove(id) {
-            self.sum.take(selection_record(id, &former));
-            self.bytes -= SELECTION_BYTES + former.memory() as u64;
+            self.sum.take(selection_hash(id, &former));
+            self.bytes -= SELECTION_BYTES + former.memory_bytes() as u64;
         }
         if !selection.is_empty() {
-            self.sum.add(selection_record(id, &selection));
-            self.bytes += SELECTION_BYTES + selection.memory() as u64;
+            self.sum.add(selection_hash(id, &selection));
+            self.bytes += SELECTION_BYTES + selection.memory_bytes() as u64;
             self.selections.insert(id.clone(), Arc::new(selection));
         }
-        free.iter().for_each(|worker| self.offer(worker));
+        free.iter().for_each(|worker| self.add_offer(worker));
     }
 
     /// Drops a worker's cached room. Call this when the room grows, unless a job is released.
-    pub(in crate::queue) fn touch(&mut self, id: &WorkerId) {
+    pub(in crate::queue) fn invalidate_room(&mut self, id: &WorkerId) {
         if let Some(worker) = self.workers.get(id).filter(|worker| worker.is_free()) {
             self.free.insert(worker.place(), Memo::default());
         }
@@ -399,8 +400,8 @@ impl Registry {
 
     pub fn put(&mut self, worker: Worker) {
         self.remove(&worker.id);
-        self.sum.add(worker.record());
-        self.sum.add(assigned_record(&worker.id, worker.last_assigned));
+        self.sum.add(worker.digest_hash());
+        self.sum.add(assignment_hash(&worker.id, worker.last_assigned));
         self.bytes += worker.weight();
         if worker.state == WorkerState::Live {
             self.slots_live += u64::from(worker.slots);
@@ -408,19 +409,19 @@ impl Registry {
                 self.tagged.insert((tag.clone(), Some(worker.id.clone())), ());
             }
         } else {
-            self.gone.insert((worker.since_ms, worker.id.clone()), ());
+            self.departed.insert((worker.since_ms, worker.id.clone()), ());
         }
         if worker.is_free() {
             self.free.insert(worker.place(), Memo::default());
-            self.offer(&worker);
+            self.add_offer(&worker);
         }
         self.workers.insert(worker.id.clone(), Arc::new(worker));
     }
 
     fn remove(&mut self, id: &WorkerId) {
         let Some(worker) = self.workers.remove(id) else { return };
-        self.sum.take(worker.record());
-        self.sum.take(assigned_record(&worker.id, worker.last_assigned));
+        self.sum.take(worker.digest_hash());
+        self.sum.take(assignment_hash(&worker.id, worker.last_assigned));
         self.bytes -= worker.weight();
         if worker.state == WorkerState::Live {
             self.slots_live -= u64::from(worker.slots);
@@ -428,7 +429,7 @@ impl Registry {
                 self.tagged.remove(&(tag.clone(), Some(worker.id.clone())));
             }
         } else {
-            self.gone.remove(&(worker.since_ms, worker.id.clone()));
+            self.departed.remove(&(worker.since_ms, worker.id.clone()));
         }
         if worker.is_free() {
             self.free.remove(&worker.place());
@@ -438,7 +439,7 @@ impl Registry {
 
     /// Evicts the worker that departed first. Returns `false` if no worker has departed.
     pub fn drop_longest_gone(&mut self) -> bool {
-        let Some(((_, id), ())) = self.gone.get_min() else { return false };
+        let Some(((_, id), ())) = self.departed.get_min() else { return false };
         let id = id.clone();
         self.remove(&id);
         true
@@ -476,8 +477,8 @@ impl Registry {
         let worker = Arc::make_mut(slot);
         change(worker);
         if worker.last_assigned != assigned {
-            sum.take(assigned_record(id, assigned));
-            sum.add(assigned_record(id, worker.last_assigned));
+            sum.take(assignment_hash(id, assigned));
+            sum.add(assignment_hash(id, worker.last_assigned));
         }
         match (before, worker.is_free()) {
             (Some(before), true) => {
@@ -492,13 +493,13 @@ impl Registry {
             (None, true) => {
                 free.insert(worker.place(), Memo::default());
                 let worker = Arc::clone(slot);
-                self.offer(&worker);
+                self.add_offer(&worker);
             }
             (None, false) => {}
         }
     }
 
-    fn offer(&mut self, worker: &Worker) {
+    fn add_offer(&mut self, worker: &Worker) {
         for work in worker.works() {
             *self.offers.entry(work).or_default() += 1;
         }

@@ -35,7 +35,7 @@ impl Machine {
         max: usize,
         bytes_max: usize,
     ) -> Vec<Assignment> {
-        self.assigned(worker, incarnation, after, max, bytes_max, |job| job.whole()).0
+        self.collect_assignments(worker, incarnation, after, max, bytes_max, |job| job.whole()).0
     }
 
     /// Like `assignments_within`, but never blocks. Returns `None` if the first job needs a disk
@@ -50,7 +50,9 @@ impl Machine {
         bytes_max: usize,
     ) -> Option<Vec<Assignment>> {
         let (assignments, is_all) =
-            self.assigned(worker, incarnation, after, max, bytes_max, |job| job.body.here());
+            self.collect_assignments(worker, incarnation, after, max, bytes_max, |job| {
+                job.body.here()
+            });
         (is_all || !assignments.is_empty()).then_some(assignments)
     }
 
@@ -73,7 +75,7 @@ impl Machine {
 
     /// Collects assignments until a body is unavailable. Also returns whether all bodies were
     /// available.
-    fn assigned(
+    fn collect_assignments(
         &self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -89,7 +91,7 @@ impl Machine {
             let resources = grant.map(|grant| grant.resources.clone()).unwrap_or_default();
             bytes = bytes.saturating_add(
                 job.body.len()
-                    + resources.memory()
+                    + resources.memory_bytes()
                     + job.asked().map_or(0, |it| it.setup_memory() + it.meta.encoded_bytes_max()),
             );
             if bytes > bytes_max && !assignments.is_empty() {

@@ -90,7 +90,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    fn takes(&self, job: &Job) -> bool {
+    fn matches_job(&self, job: &Job) -> bool {
         self.status.is_none_or(|status| job.status == status)
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
@@ -126,7 +126,7 @@ impl Filter {
     }
 
     /// Iterates over the entries past `cursor`, in page order.
-    fn rest<'a, K: Ord + Clone, V: Clone>(
+    fn iter_past_cursor<'a, K: Ord + Clone, V: Clone>(
         &self,
         all: &'a Ordered<K, V>,
         cursor: Option<&K>,
@@ -139,7 +139,7 @@ impl Filter {
     }
 
     /// Returns whether a job contains the text, or `None` if its payload cannot be read.
-    fn finds(&self, job: &Job) -> Option<bool> {
+    fn matches_text(&self, job: &Job) -> Option<bool> {
         let Some(text) = &self.text else { return Some(true) };
         job.whole().map(|body| match job.kind {
             Kind::Command => text.is_in_words(&body),
@@ -179,7 +179,7 @@ impl Machine {
             return self.search_by_id(filter);
         }
         match filter.after.map(|after| self.sequence_at(after)) {
-            Some(None) if self.cursor_fault(filter).is_some() => Search::default(),
+            Some(None) if self.cursor_error(filter).is_some() => Search::default(),
             Some(None) => self.search_by_id(filter),
             cursor => self.search_by_sequence(filter, cursor.flatten()),
         }
@@ -187,7 +187,7 @@ impl Machine {
 
     /// Returns an error message if a filter's cursor has no position in the order of submission.
     /// Outside a batch, a generated id keeps the position that its time gives it.
-    pub(crate) fn cursor_fault(&self, filter: &Filter) -> Option<String> {
+    pub(crate) fn cursor_error(&self, filter: &Filter) -> Option<String> {
         let after = filter.after.filter(|_| filter.is_by_sequence())?;
         let is_generated = after < JobId::new(Millis(self.wall().0.saturating_add(ID_SKEW_MS)), 0);
         if self.sequence_at(after).is_some() || (is_generated && filter.batch.is_none()) {
@@ -213,11 +213,21 @@ impl Machine {
             self.page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest))
         } else if let Some(ids) = self.collect_ids(filter) {
             let rest = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
-            self.page_of(filter, sorted(filter, rest.map(|id| (u128::from_be_bytes(id.0), id))))
+            self.page_of(
+                filter,
+                ids_in_page_order(filter, rest.map(|id| (u128::from_be_bytes(id.0), id))),
+            )
         } else if filter.status == Some(Status::Failed) {
-            self.page_of(filter, filter.rest(self.indexes.dead_ids(), cursor).map(|(id, ())| *id))
+            self.page_of(
+                filter,
+                filter.iter_past_cursor(self.indexes.dead_ids(), cursor).map(|(id, ())| *id),
+            )
         } else {
-            page(self, filter, filter.rest(&self.jobs, cursor).map(|(_, job)| &**job))
+            build_page(
+                self,
+                filter,
+                filter.iter_past_cursor(&self.jobs, cursor).map(|(_, job)| &**job),
+            )
         }
     }
 
@@ -228,7 +238,7 @@ impl Machine {
             self.search_batch(callback, &others, start)
         } else if let Some(cron) = &filter.cron {
             let key = (cron.clone(), start);
-            let rest = filter.rest(self.submissions.of_crons(), Some(&key));
+            let rest = filter.iter_past_cursor(self.submissions.cron_jobs(), Some(&key));
             self.page_of(&others, rest.take_while(|((name, _), _)| name == cron).map(|(_, id)| *id))
         } else if let Some(ids) = self.collect_ids(filter) {
             let jobs = ids.iter().filter_map(|id| self.jobs.get(id));
@@ -236,12 +246,12 @@ impl Machine {
                 if filter.newest { job.sequence < start } else { job.sequence > start }
             });
             let keyed = rest.map(|job| (u128::from(job.sequence), job.id));
-            self.page_of(&others, sorted(filter, keyed))
+            self.page_of(&others, ids_in_page_order(filter, keyed))
         } else {
             let is_dead = filter.status == Some(Status::Failed);
             let all =
                 if is_dead { self.indexes.dead_by_sequence() } else { self.submissions.all() };
-            self.page_of(&others, filter.rest(all, Some(&start)).map(|(_, id)| *id))
+            self.page_of(&others, filter.iter_past_cursor(all, Some(&start)).map(|(_, id)| *id))
         };
         search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
             Some(job) => filter.cursor_of(job),
@@ -289,13 +299,13 @@ impl Machine {
     }
 
     fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Search {
-        page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
+        build_page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
 }
 
 /// Iterates over ids in the page order of their keys. A heap is used, so that only the ids on the
 /// page are sorted.
-fn sorted(
+fn ids_in_page_order(
     filter: &Filter,
     keyed: impl Iterator<Item = (u128, JobId)>,
 ) -> impl Iterator<Item = JobId> {
@@ -311,7 +321,11 @@ fn preview(job: &Job) -> String {
     if is_binary { format!("{} bytes of payload", job.body.len()) } else { start }
 }
 
-fn page<'a>(machine: &Machine, filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Search {
+fn build_page<'a>(
+    machine: &Machine,
+    filter: &Filter,
+    jobs: impl Iterator<Item = &'a Job>,
+) -> Search {
     let (mut page, mut damaged) = (Page::default(), None);
     let (mut bytes, mut looked, mut searched) = (0, 0, 0);
     // The cursor if the page ends here.
@@ -323,14 +337,14 @@ fn page<'a>(machine: &Machine, filter: &Filter, jobs: impl Iterator<Item = &'a J
             break;
         }
         looked += 1;
-        let mut takes = filter.takes(job);
+        let mut takes = filter.matches_job(job);
         if takes && filter.text.is_some() {
             searched += if job.body.here().is_some() {
                 job.body.len()
             } else {
                 job.body.len().max(READ_BYTES)
             };
-            let found = filter.finds(job);
+            let found = filter.matches_text(job);
             if found.is_none() && !job.body.is_released() {
                 damaged = Some(job.id);
             }

@@ -9,7 +9,7 @@ impl Machine {
     /// Like [`Machine::view`], with the job's lease, usage and checkpoints.
     pub(crate) fn job_record(&self, id: JobId) -> Option<JobRecord> {
         let job = self.job(id)?;
-        let lease = || RunningLease::described_by(self.lease_reason(job).as_slice());
+        let lease = || RunningLease::from_reasons(self.lease_reason(job).as_slice());
         Some(JobRecord {
             job: self.view_of(job, true),
             lease: (job.status == Status::Running).then(lease),

@@ -2,7 +2,7 @@
 
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{Chosen, DetailedExplanation, JobReason, count};
+use crate::jobs::reason::{Chosen, DetailedExplanation, JobReason, format_count};
 use crate::phrases::GIVEN_BACK;
 use crate::queue::apply::retries::INTERRUPTION_MS_MIN;
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
@@ -20,21 +20,25 @@ impl Machine {
     /// worker and part of a ready line.
     pub(crate) fn explain(&self, id: JobId) -> Option<DetailedExplanation> {
         let job = self.jobs.get(&id)?;
-        let interrupted = interrupted(job);
+        let interrupted = interrupted_reason(job);
         let mut reasons: Vec<JobReason> = match job.status {
             // An array runs no attempt, so no worker and no rule of its queue delays it.
             Status::Pending if job.is_array() => {
-                let stopping = self.stopping_member(job).map(|it| stopping(self, it));
-                [self.deadlock(job), batch(job), stopping].into_iter().flatten().collect()
+                let stopping = self.stopping_member(job).map(|it| stopping_reason(self, it));
+                [self.deadlock_reason(job), batch_reason(job), stopping]
+                    .into_iter()
+                    .flatten()
+                    .collect()
             }
-            Status::Pending => self.waits_for(job).into_iter().chain(interrupted).collect(),
-            Status::Running => {
-                [running(job), self.lease_reason(job), interrupted].into_iter().flatten().collect()
-            }
+            Status::Pending => self.pending_reasons(job).into_iter().chain(interrupted).collect(),
+            Status::Running => [running_reason(job), self.lease_reason(job), interrupted]
+                .into_iter()
+                .flatten()
+                .collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
-                let stopping = self.stopping.get(id).map(|it| stopping(self, it));
-                let contact = self.lease_of(id).and_then(|lease| self.out_of_contact(&lease));
-                [ended(job), stopping, contact].into_iter().flatten().collect()
+                let stopping = self.stopping.get(id).map(|it| stopping_reason(self, it));
+                let contact = self.lease_of(id).and_then(|lease| self.detached_reason(&lease));
+                [finished_reason(job), stopping, contact].into_iter().flatten().collect()
             }
         };
         self.explain_elements(job, &mut reasons);
@@ -49,7 +53,7 @@ impl Machine {
     }
 
     /// Captures the state of the candidates for an assignment.
-    pub(in crate::queue) fn chosen(&self, worker: &Worker, class: &Class) -> Chosen {
+    pub(in crate::queue) fn assignment_state(&self, worker: &Worker, class: &Class) -> Chosen {
         let free = self.registry.offers().get(&class.work).copied().unwrap_or_default();
         Chosen {
             running: self.occupied_slots(worker),
@@ -60,18 +64,19 @@ impl Machine {
 
     /// Returns all reasons why a job is pending. The list starts with the reasons that a free slot
     /// would not fix.
-    pub(super) fn waits_for(&self, job: &Job) -> Vec<JobReason> {
+    pub(super) fn pending_reasons(&self, job: &Job) -> Vec<JobReason> {
         let known = self.indexes.queues().get(&job.queue);
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
-        let running = known.map_or(0, Queue::active);
+        let running = known.map_or(0, Queue::active_count);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
-        let (lack, full) = match self.offer_for(job) {
-            Offer::None(reason) => (Some(reason), None),
-            Offer::Full(reason) => (None, Some(reason)),
-            Offer::Free => (None, None),
+        let (lack, full) = match self.availability_for(job) {
+            Availability::None(reason) => (Some(reason), None),
+            Availability::Full(reason) => (None, Some(reason)),
+            Availability::Free => (None, None),
         };
-        let (group_limit, reservation) = (self.group_limit(job), self.reservation(job));
+        let (group_limit, reservation) =
+            (self.group_limit_reason(job), self.reservation_reason(job));
         let shortage = Shortage {
             workers: full.is_some() || reservation.is_some(),
             queue_limit: limit.is_some(),
@@ -79,33 +84,33 @@ impl Machine {
             group_limit: group_limit.is_some(),
         };
         let found = [
-            self.needs_restart(job).then(|| stale_inputs(job.id)),
-            self.deadlock(job),
-            time(job, self.calendar.held_until(job)),
-            self.prerequisites(job),
-            batch(job),
+            self.needs_restart(job).then(|| stale_inputs_reason(job.id)),
+            self.deadlock_reason(job),
+            delay_reason(job, self.calendar.held_until(job)),
+            self.prerequisite_reason(job),
+            batch_reason(job),
             self.stopping
                 .blocker_of(job)
                 .or_else(|| self.stopping_member(job))
-                .map(|it| stopping(self, it)),
-            self.key_user(job).map(key_in_use),
+                .map(|it| stopping_reason(self, it)),
+            self.key_user(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,
-            self.group_hold(job),
-            self.group_order(job),
-            self.group_tag_limit(job),
+            self.group_hold_reason(job),
+            self.group_order_reason(job),
+            self.group_tag_limit_reason(job),
             group_limit,
-            self.group_rate(job),
-            self.reserved_slot(job),
-            self.other_suspects(job),
-            self.is_held_for_bulk(&job.queue).then(bulk_operation),
+            self.group_rate_reason(job),
+            self.reserved_slot_reason(job),
+            self.other_suspects_reason(job),
+            self.is_blocked_by_bulk(&job.queue).then(bulk_operation_reason),
             limit.map(|limit| JobReason::AtLimit { running, limit }),
             rate.map(|(until_ms, rate)| JobReason::Rate { until_ms, rate }),
             full,
             reservation,
-            self.waiting_holders(job, shortage),
-            self.behind(job, shortage),
-            self.turn(job, shortage),
+            self.waiting_holders_reason(job, shortage),
+            self.jobs_ahead_reason(job, shortage),
+            self.turn_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
         if !reasons.iter().any(|it| it.holds() || matches!(it, JobReason::Behind { .. })) {
@@ -118,7 +123,7 @@ impl Machine {
 
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is
     /// running.
-    fn prerequisites(&self, job: &Job) -> Option<JobReason> {
+    fn prerequisite_reason(&self, job: &Job) -> Option<JobReason> {
         let waits = job.waits();
         let after = job.options().after.as_slice().iter().enumerate();
         let open: Vec<JobId> =
@@ -128,7 +133,7 @@ impl Machine {
         let runs = |id: &&JobId| kept(id).is_some_and(|job| job.status == Status::Running);
         let id = *open.iter().find(has_ended).or(open.iter().find(runs)).or(open.first())?;
         if let Some(attempt) = self.stopping.get(id) {
-            return Some(stopping(self, attempt));
+            return Some(stopping_reason(self, attempt));
         }
         let other = kept(&id);
         Some(JobReason::After {
@@ -142,7 +147,7 @@ impl Machine {
     }
 
     /// Finds out whether any live worker can take a job.
-    fn offer_for(&self, job: &Job) -> Offer {
+    fn availability_for(&self, job: &Job) -> Availability {
         let (class, size) = (job.class(), job.size());
         let work = Class::untagged(class.work.clone());
         let all = self.registry.iter().filter(|it| it.state == WorkerState::Live);
@@ -151,15 +156,15 @@ impl Machine {
         let serving: Vec<&Worker> =
             live.into_iter().map(|worker| &**worker).filter(|it| it.takes(&work)).collect();
         let suits =
-            |worker: &Worker| self.serves(worker, job) && self.is_large_enough(worker, &size);
+            |worker: &Worker| self.accepts_job(worker, job) && self.is_large_enough(worker, &size);
         let fitting = serving.iter().filter(|it| suits(it)).count();
         let closed = closed.iter().filter(|it| suits(it)).count() as u64;
         if fitting == 0 && closed > 0 {
-            return Offer::None(JobReason::Closed { workers: closed });
+            return Availability::None(JobReason::Closed { workers: closed });
         }
         if serving.is_empty() {
             let is_payload = matches!(work.work, Work::Payloads(_));
-            return Offer::None(JobReason::NoWorker { is_payload });
+            return Availability::None(JobReason::NoWorker { is_payload });
         }
         let mut fitting: Vec<_> = serving.iter().copied().filter(|it| it.takes(&class)).collect();
         if fitting.is_empty() {
@@ -167,27 +172,27 @@ impl Machine {
             let missing = class.tags.as_slice().iter().filter(|tag| !has(tag)).cloned().collect();
             let workers = serving.len() as u64;
             let reason = JobReason::NoWorkerWithTags { tags: class.tags, missing, workers };
-            return Offer::None(reason);
+            return Availability::None(reason);
         }
-        if let Some(reason) = self.not_selected(job, &fitting) {
-            return Offer::None(reason);
+        if let Some(reason) = self.not_selected_reason(job, &fitting) {
+            return Availability::None(reason);
         }
         fitting.retain(|worker| suits(worker));
-        if let Some(reason) = fitting.is_empty().then(|| self.too_large(job)).flatten() {
-            return Offer::None(reason);
+        if let Some(reason) = fitting.is_empty().then(|| self.too_large_reason(job)).flatten() {
+            return Availability::None(reason);
         }
         let workers = fitting.len() as u64;
         fitting.retain(|it| !self.is_worker_draining(&it.id));
         if fitting.is_empty() {
-            return Offer::None(workers_stopping(workers));
+            return Availability::None(workers_stopping_reason(workers));
         }
-        if let Some(reason) = self.resources_busy(job, &fitting) {
-            return Offer::Full(reason);
+        if let Some(reason) = self.resources_busy_reason(job, &fitting) {
+            return Availability::Full(reason);
         }
         if fitting.iter().any(|worker| self.is_worker_free(worker)) {
-            return Offer::Free;
+            return Availability::Free;
         }
-        Offer::Full(JobReason::Full {
+        Availability::Full(JobReason::Full {
             workers: fitting.len() as u64,
             running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
             slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
@@ -196,7 +201,7 @@ impl Machine {
 }
 
 /// Whether workers can take a job.
-enum Offer {
+enum Availability {
     /// No worker could take the job, even if it had a free slot.
     None(JobReason),
     /// The eligible workers have no room for the job.
@@ -204,7 +209,7 @@ enum Offer {
     Free,
 }
 
-fn stale_inputs(id: JobId) -> JobReason {
+fn stale_inputs_reason(id: JobId) -> JobReason {
     let text = format!(
         "It will fail instead of starting: an input ran again, so its saved steps and cursors are \
          stale. To run it from the beginning, cancel it, and then run `raftq dead retry \
@@ -213,12 +218,12 @@ fn stale_inputs(id: JobId) -> JobReason {
     JobReason::StaleInputs { text }
 }
 
-fn bulk_operation() -> JobReason {
+fn bulk_operation_reason() -> JobReason {
     let text = "Many jobs of its queue are being changed at once. None starts until that is done.";
     JobReason::BulkOperation { text: text.into() }
 }
 
-fn workers_stopping(workers: u64) -> JobReason {
+fn workers_stopping_reason(workers: u64) -> JobReason {
     let text = match workers {
         1 => "The only eligible worker is stopping or stuck, and accepts no jobs.".into(),
         _ => format!("All {workers} eligible workers are stopping or stuck, and accept no jobs."),
@@ -227,7 +232,7 @@ fn workers_stopping(workers: u64) -> JobReason {
 }
 
 /// Describes a pending retry, or the delay before the first attempt.
-fn time(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
+fn delay_reason(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
     // A released attempt will run again under the same number.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back());
     match before.filter(|past| past.attempt < job.attempt) {
@@ -242,7 +247,7 @@ fn time(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
 }
 
 /// Describes the batch that a callback waits for.
-fn batch(job: &Job) -> Option<JobReason> {
+fn batch_reason(job: &Job) -> Option<JobReason> {
     let members = job.members().filter(|members| !members.released)?;
     let (open, submitted) = (members.open, members.submitted());
     if members.is_done() && members.ended_badly() > 0 {
@@ -252,7 +257,7 @@ fn batch(job: &Job) -> Option<JobReason> {
             false => format!(
                 "It is waiting for its batch: {failed} of {} did not complete. Retry them, or \
                  retry this job with --ignore-after.",
-                count(submitted, "job", "jobs")
+                format_count(submitted, "job", "jobs")
             ),
         };
         let reason = JobReason::BatchFailed { text, failed, submitted };
@@ -261,7 +266,7 @@ fn batch(job: &Job) -> Option<JobReason> {
     Some(JobReason::Batch { open, submitted, is_closed: members.closed })
 }
 
-fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> JobReason {
+fn stopping_reason(machine: &Machine, attempt: &StoppingAttempt) -> JobReason {
     let (job, worker) = (attempt.job, attempt.worker.clone());
     let timeout_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
     let text = if machine.leases.detachment(job).is_some() {
@@ -278,13 +283,13 @@ fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> JobReason {
     JobReason::AttemptStopping { text, job, worker, timeout_ms }
 }
 
-fn key_in_use(user: JobId) -> JobReason {
+fn key_in_use_reason(user: JobId) -> JobReason {
     let text =
         format!("It is waiting for job {user}, which has the same unique key and has started.");
     JobReason::KeyInUse { text, job: user }
 }
 
-fn interrupted(job: &Job) -> Option<JobReason> {
+fn interrupted_reason(job: &Job) -> Option<JobReason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
     let given_back = extra.past.iter().rev().filter(|past| GIVEN_BACK.is_in(&past.error));
     let lasted_ms = given_back
@@ -297,7 +302,7 @@ fn interrupted(job: &Job) -> Option<JobReason> {
     })
 }
 
-fn running(job: &Job) -> Option<JobReason> {
+fn running_reason(job: &Job) -> Option<JobReason> {
     let run = job.run.as_ref()?;
     Some(JobReason::Running {
         worker: run.worker.clone(),
@@ -309,7 +314,7 @@ fn running(job: &Job) -> Option<JobReason> {
     })
 }
 
-fn ended(job: &Job) -> Option<JobReason> {
+fn finished_reason(job: &Job) -> Option<JobReason> {
     let ending = job.ending.as_ref()?;
     // If `run` belongs to the previous attempt, the last attempt never started.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.fence);

@@ -19,8 +19,8 @@ const WORKERS_MAX: usize = 256;
 
 impl Machine {
     /// Returns `None` if the job is not ready or nothing is ahead. The job's own group is left to
-    /// [`Machine::group_order`] if it is ordered.
-    pub(super) fn behind(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
+    /// [`Machine::group_order_reason`] if it is ordered.
+    pub(super) fn jobs_ahead_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         if job.is_held() {
             return None;
         }
@@ -30,7 +30,7 @@ impl Machine {
             Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
             None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
         };
-        let (higher, has_all_higher) = self.count_higher(job, shortage);
+        let (higher, has_all_higher) = self.count_higher_priority(job, shortage);
         // Earlier jobs of other sizes are also ahead, but are not counted.
         let lines = self.indexes.lines().range(Lane::first_at(job.queue.clone(), own.rank)..);
         let mut peers = lines.take_while(|(it, _)| it.queue == own.queue && it.rank == own.rank);
@@ -45,13 +45,13 @@ impl Machine {
 
     /// Counts the ready jobs of the whole queue that have a higher priority and compete with `job`.
     /// Also returns whether the count is complete.
-    fn count_higher(&self, job: &Job, shortage: Shortage) -> (u64, bool) {
+    fn count_higher_priority(&self, job: &Job, shortage: Shortage) -> (u64, bool) {
         let (own, queue) = (job.lane(), &job.queue);
-        let mut rivals = Rivals::new(self, &own, shortage);
+        let mut rivals = CompetingLanes::new(self, &own, shortage);
         let (mut count, mut names) = (0, BTreeSet::new());
         let lines = self.indexes.lines().range(Lane::first_of(queue.clone())..);
         for (lane, line) in lines.take_while(|(it, _)| it.queue == *queue && it.rank < own.rank) {
-            if rivals.include(lane) {
+            if rivals.includes(lane) {
                 count += line.jobs().len() as u64;
                 let room = if names.len() > GROUPS_MAX { 0 } else { GROUPS_MAX + 1 };
                 names.extend(line.groups().values().take(room).map(|front| &front.group));
@@ -69,8 +69,8 @@ impl Machine {
         let others = others.filter_map(|name| self.indexes.groups().get(queue, name));
         let others = others.filter(|group| group.state().held_until_ms.is_none());
         for group in others.chain(self.group_of(job).filter(|_| !rules.ordered)) {
-            if !rules.ordered || self.first_lane(group).is_some_and(|it| rivals.include(&it)) {
-                let lines = group.lines().iter().filter(|line| rivals.include(line.lane()));
+            if !rules.ordered || self.first_lane(group).is_some_and(|it| rivals.includes(&it)) {
+                let lines = group.lines().iter().filter(|line| rivals.includes(line.lane()));
                 count += lines.map(|line| line.jobs.len() as u64).sum::<u64>();
             }
         }
@@ -85,7 +85,7 @@ impl Machine {
 }
 
 /// The lanes whose jobs take a slot or a start before the jobs of one lane.
-struct Rivals<'a> {
+struct CompetingLanes<'a> {
     own: &'a Lane,
     /// The workers on which another start delays the lane.
     workers: Vec<&'a Worker>,
@@ -93,7 +93,7 @@ struct Rivals<'a> {
     served: BTreeMap<Class, bool>,
 }
 
-impl<'a> Rivals<'a> {
+impl<'a> CompetingLanes<'a> {
     fn new(machine: &'a Machine, own: &'a Lane, shortage: Shortage) -> Self {
         let live =
             machine.registry.iter().map(|it| &**it).filter(|it| it.state == WorkerState::Live);
@@ -106,7 +106,7 @@ impl<'a> Rivals<'a> {
         Self { own, workers: live.filter(is_shared).take(WORKERS_MAX).collect(), served }
     }
 
-    fn include(&mut self, lane: &Lane) -> bool {
+    fn includes(&mut self, lane: &Lane) -> bool {
         let is_served = || self.workers.iter().any(|it| it.takes(&lane.class));
         lane.rank < self.own.rank
             && *self.served.entry(lane.class.clone()).or_insert_with(is_served)

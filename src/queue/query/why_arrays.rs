@@ -3,7 +3,7 @@
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::array::INDEX;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{JobReason, count};
+use crate::jobs::reason::{JobReason, format_count};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 
@@ -63,7 +63,7 @@ impl Machine {
             let text = format!("The first {word} element is job {job}{index}{rest}");
             reasons.push(JobReason::Element { text, job, status });
             if status == Status::Pending {
-                let mut own = self.waits_for(element);
+                let mut own = self.pending_reasons(element);
                 own.retain(|reason| !reasons.contains(reason));
                 reasons.extend(own);
             }
@@ -82,7 +82,7 @@ fn describe_counts(array: &Job, members: &Members, size: u64, running: u64) -> S
     ];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
     let counts: Vec<String> = counts.map(|(count, word)| format!("{count} {word}")).collect();
-    let size = count(size, "element", "elements");
+    let size = format_count(size, "element", "elements");
     let text = format!("It is an array of {size}: {}.", counts.join(", "));
     if members.closed || array.status.is_final() {
         return text;

@@ -43,10 +43,10 @@ impl Machine {
     /// Describes a cycle that `job` is part of, or waits for.
     ///
     /// The caller's token may be limited to this job's queue, so other jobs are not named.
-    pub(super) fn deadlock(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn deadlock_reason(&self, job: &Job) -> Option<JobReason> {
         // Every such cycle passes through a group.
         self.indexes.groups().iter().next()?;
-        let cycle = self.find_cycle(job)?;
+        let cycle = self.find_wait_cycle(job)?;
         let is_visible = |other: &Job| other.queue == job.queue;
         let name = |other: &Job| match is_visible(other) {
             true => format!("job {}", other.id),
@@ -73,7 +73,7 @@ impl Machine {
 
     /// Searches depth first. Each job of the result is awaited by the one before it, and the first
     /// by the last.
-    fn find_cycle<'a>(&'a self, start: &'a Job) -> Option<Vec<(Wait, &'a Job)>> {
+    fn find_wait_cycle<'a>(&'a self, start: &'a Job) -> Option<Vec<(Wait, &'a Job)>> {
         // The stack has one more item than the path, which omits `start`.
         let (mut stack, mut path) = (vec![self.blockers(start)], Vec::<(Wait, &Job)>::new());
         // A visited job has a depth for as long as it is on the stack.

@@ -4,7 +4,7 @@
 
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{JobReason, count};
+use crate::jobs::reason::{JobReason, format_count};
 use crate::queue::index::groups::OFFERS_MAX;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -15,7 +15,7 @@ use crate::types::{GroupName, JobId, Millis};
 const EXAMINED_MAX: usize = 4096;
 
 impl Machine {
-    pub(super) fn group_hold(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_hold_reason(&self, job: &Job) -> Option<JobReason> {
         let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
         let target = self.job_to_end_hold(job);
         let advice = match target {
@@ -27,9 +27,9 @@ impl Machine {
         };
         let text = format!(
             "is on hold until {}, at the request of a failed attempt. {advice}",
-            utc(until_ms)
+            format_utc(until_ms)
         );
-        let (group, text) = about_group(job, &text)?;
+        let (group, text) = group_sentence(job, &text)?;
         Some(JobReason::GroupHeld { text, group, until_ms, job: target.map(|it| it.id) })
     }
 
@@ -42,12 +42,12 @@ impl Machine {
             let others = ready.chain(lines.order().iter()).take(EXAMINED_MAX);
             std::iter::once(job).chain(others.filter_map(|(_, id)| Some(&**self.jobs.get(id)?)))
         };
-        let is_due = |it: &&Job| self.start_of(it).is_none_or(|at| at <= self.now);
+        let is_due = |it: &&Job| self.earliest_start(it).is_none_or(|at| at <= self.now);
         candidates().find(|it| it.held_ms().is_none()).or_else(|| candidates().find(is_due))
     }
 
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
-    pub(super) fn group_order(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_order_reason(&self, job: &Job) -> Option<JobReason> {
         let order = self.group_of(job)?.lines().order();
         if !self.indexes.group_rules(&job.queue).ordered {
             return None;
@@ -55,27 +55,27 @@ impl Machine {
         let first = self.jobs.get(order.get_min()?.1).filter(|it| it.sequence < job.sequence)?;
         let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
         let waits = match self.calendar.held_until(first) {
-            Some(at) if first.run.is_some() => format!(", which is retried at {}", utc(at)),
-            Some(at) => format!(", which is scheduled for {}", utc(at)),
+            Some(at) if first.run.is_some() => format!(", which is retried at {}", format_utc(at)),
+            Some(at) => format!(", which is scheduled for {}", format_utc(at)),
             None if first.is_held() => ", which is waiting for other jobs".into(),
             None => String::new(),
         };
         let text = format!(
             "is ordered, and {}{} ahead. The first is job {}{waits}.",
             if is_all { "" } else { "more than " },
-            count(ahead, "job is", "jobs are"),
+            format_count(ahead, "job is", "jobs are"),
             first.id
         );
-        let (group, text) = about_group(job, &text)?;
+        let (group, text) = group_sentence(job, &text)?;
         let (job, until_ms) = (first.id, self.calendar.held_until(first));
         Some(JobReason::GroupOrder { text, group, ahead, is_more: !is_all, job, until_ms })
     }
 
     /// Explains that a ready job's lane is beyond the lanes that its group offers.
-    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_tag_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
         let is_ordered = self.indexes.group_rules(&job.queue).ordered;
-        if is_ordered || job.is_held() || group.considers(&job.lane()) {
+        if is_ordered || job.is_held() || group.is_offered_lane(&job.lane()) {
             return None;
         }
         let text = format!(
@@ -85,21 +85,22 @@ impl Machine {
             group.lines().count()
         );
         let (combinations, limit) = (group.lines().count() as u64, u32::try_from(OFFERS_MAX).ok()?);
-        let (group, text) = about_group(job, &text)?;
+        let (group, text) = group_sentence(job, &text)?;
         Some(JobReason::GroupTagLimit { text, group, combinations, limit })
     }
 
     /// Names the attempts that fill the group's limit.
-    pub(super) fn group_limit(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
-        let (active, limit) = (group.active(), self.indexes.group_rules(&job.queue).limit?);
+        let (active, limit) = (group.active_count(), self.indexes.group_rules(&job.queue).limit?);
         if active < u64::from(limit) {
             return None;
         }
         let running = self.running_jobs().map(|(_, other)| other).chain(self.detached_jobs());
         let running =
             running.filter(|other| other.queue == job.queue && other.group() == job.group());
-        let running = running.take(usize::try_from(active - group.stopping()).unwrap_or(NAMED_MAX));
+        let running =
+            running.take(usize::try_from(active - group.stopping_count()).unwrap_or(NAMED_MAX));
         let stopping = self.stopping.iter();
         let stopping =
             stopping.filter(|it| it.queue == job.queue && it.group.as_ref() == job.group());
@@ -117,33 +118,33 @@ impl Machine {
             "is at its limit: {active} of {limit} jobs are running: {}.",
             holders.join(", ")
         );
-        let (group, text) = about_group(job, &text)?;
+        let (group, text) = group_sentence(job, &text)?;
         Some(JobReason::GroupAtLimit { text, group, running: active, limit, jobs })
     }
 
-    pub(super) fn group_rate(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn group_rate_reason(&self, job: &Job) -> Option<JobReason> {
         let state =
-            self.group_of(job)?.state().under(self.indexes.group_rules(&job.queue), self.now);
+            self.group_of(job)?.state().with_rules(self.indexes.group_rules(&job.queue), self.now);
         let (rate, until_ms) = (state.rules.rate?, self.calendar.to_wall(state.next_start_ms()?));
-        let next = utc(until_ms);
+        let next = format_utc(until_ms);
         let text = format!(
             "starts at most {} in {}; the next starts at {next}.",
-            count(u64::from(rate.count), "job", "jobs"),
+            format_count(u64::from(rate.count), "job", "jobs"),
             format_ms(rate.per_ms)
         );
-        let (group, text) = about_group(job, &text)?;
+        let (group, text) = group_sentence(job, &text)?;
         Some(JobReason::GroupRate { text, group, until_ms, rate })
     }
 }
 
 /// Returns the job's group, and a sentence with that group as its subject.
-fn about_group(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
+fn group_sentence(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
     let group = job.group()?;
     Some((group.clone(), format!("Group '{group}' {predicate}")))
 }
 
 /// Formats a time as in `2026-11-27T10:00:00Z`, rounded up to a second.
-fn utc(at: Millis) -> String {
+fn format_utc(at: Millis) -> String {
     let seconds = i64::try_from(at.0.div_ceil(1000)).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
 }

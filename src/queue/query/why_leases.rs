@@ -19,9 +19,9 @@ impl Machine {
     /// Explains the lease of a running attempt, unless it is an ordinary one as expected.
     pub(super) fn lease_reason(&self, job: &Job) -> Option<JobReason> {
         let Some(lease) = self.lease_of(job.id).filter(|it| !it.is_stopping) else {
-            return self.lease_unsupported(job);
+            return self.lease_unsupported_reason(job);
         };
-        self.out_of_contact(&lease).or_else(|| {
+        self.detached_reason(&lease).or_else(|| {
             let text = format!(
                 "Its lease is {}: it can run that long without contact with a leader.",
                 format_ms(lease.lease_ms)
@@ -32,7 +32,7 @@ impl Machine {
     }
 
     /// Explains a detached attempt. The text has no times, because the log's clock may be behind.
-    pub(super) fn out_of_contact(&self, lease: &LeaseView) -> Option<JobReason> {
+    pub(super) fn detached_reason(&self, lease: &LeaseView) -> Option<JobReason> {
         let since_ms = lease.detached_ms?;
         let worker = &lease.worker;
         let is_replaced = self.worker(worker).is_some_and(|it| it.state == WorkerState::Live);
@@ -50,7 +50,7 @@ impl Machine {
     }
 
     /// Notes that an attempt would have a longer lease on another worker.
-    fn lease_unsupported(&self, job: &Job) -> Option<JobReason> {
+    fn lease_unsupported_reason(&self, job: &Job) -> Option<JobReason> {
         let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
         let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
         let wanted = own.unwrap_or_else(|| self.default_lease());

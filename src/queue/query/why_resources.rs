@@ -15,29 +15,29 @@ use crate::types::{QueueName, WorkerId};
 /// Maximum number of declared resources that a message lists.
 const NAMED_MAX: usize = 8;
 
-/// Maximum number of lines in which [`Machine::first_misfit`] looks, and of jobs in each.
-const MISFIT_LINES_MAX: usize = 256;
-const MISFIT_JOBS_MAX: usize = 16;
+/// Maximum number of lines in which [`Machine::first_unschedulable`] looks, and of jobs in each.
+const UNSCHEDULABLE_LINES_MAX: usize = 256;
+const UNSCHEDULABLE_JOBS_MAX: usize = 16;
 
 impl Machine {
     /// Returns a ready job that no live worker could run even if it were idle, and the reason. Only
     /// the fronts of the lines are examined, which is where such jobs end up.
-    pub(crate) fn first_misfit(&self) -> Option<(&Job, String)> {
+    pub(crate) fn first_unschedulable(&self) -> Option<(&Job, String)> {
         if self.indexes.sizes().is_empty() {
             return None;
         }
         let sized = self.indexes.lines().iter().filter(|(lane, _)| !lane.size.is_plain());
-        let fronts = sized.take(MISFIT_LINES_MAX).flat_map(|(_, line)| {
-            let grouped = line.groups().values().map(|front| &front.job).take(MISFIT_JOBS_MAX);
-            line.jobs().values().take(MISFIT_JOBS_MAX).chain(grouped)
+        let fronts = sized.take(UNSCHEDULABLE_LINES_MAX).flat_map(|(_, line)| {
+            let grouped =
+                line.groups().values().map(|front| &front.job).take(UNSCHEDULABLE_JOBS_MAX);
+            line.jobs().values().take(UNSCHEDULABLE_JOBS_MAX).chain(grouped)
         });
         let has_model = |job: &Job| {
             let (class, size) = (job.class(), job.size());
             let models = self.hardware().models();
-            let models =
-                models.filter(|(capacity, it)| capacity.fits(&size) && it.may_take(&class));
+            let models = models.filter(|(capacity, it)| capacity.fits(&size) && it.may_run(&class));
             let mut workers = models.flat_map(|(_, model)| &model.workers);
-            workers.any(|id| self.worker(id).is_some_and(|worker| self.serves(worker, job)))
+            workers.any(|id| self.worker(id).is_some_and(|worker| self.accepts_job(worker, job)))
         };
         let job = fronts.filter_map(|id| self.job(*id)).find(|job| !has_model(job))?;
         Some((&**job, self.explain_no_fit(&job.queue, &job.class(), &job.size())?))
@@ -78,9 +78,10 @@ impl Machine {
         let slots = rooms.iter().map(|room| room.slots).max();
         let lacking = size.needs.iter().find_map(|(name, needed)| {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
-                0 => {
-                    Some(format!("none declares the resource `{name}`{}", self.declared(&serving)))
-                }
+                0 => Some(format!(
+                    "none declares the resource `{name}`{}",
+                    self.format_declared(&serving)
+                )),
                 most if most < needed => {
                     Some(format!("the largest has {name}={}", format_amount(name, most)))
                 }
@@ -116,11 +117,11 @@ impl Machine {
     }
 
     /// Returns a reason if the workers that could run a job are kept for other jobs.
-    pub(super) fn not_selected(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
+    pub(super) fn not_selected_reason(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
         let size = job.size();
         let mut able = workers.iter().filter(|it| self.is_large_enough(it, &size)).peekable();
         let first = *able.peek()?;
-        if able.clone().any(|it| self.serves(it, job)) {
+        if able.clone().any(|it| self.accepts_job(it, job)) {
             return None;
         }
         let workers = able.count();
@@ -130,7 +131,7 @@ impl Machine {
     }
 
     /// Lists the resources of some workers, which reveals a misspelled name.
-    fn declared(&self, workers: &[&Worker]) -> String {
+    fn format_declared(&self, workers: &[&Worker]) -> String {
         let offers = workers.iter().filter_map(|it| self.allocations.offer_of(&it.id));
         let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
@@ -138,7 +139,7 @@ impl Machine {
     }
 
     /// Returns a reason if a job is too large for all of the workers that serve it.
-    pub(super) fn too_large(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn too_large_reason(&self, job: &Job) -> Option<JobReason> {
         let class = job.class();
         let misfit = self.explain_no_fit(&job.queue, &class, &job.size())?;
         let serving =
@@ -148,9 +149,13 @@ impl Machine {
     }
 
     /// Returns a reason if other jobs hold what a sized job needs.
-    pub(super) fn resources_busy(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
+    pub(super) fn resources_busy_reason(
+        &self,
+        job: &Job,
+        workers: &[&Worker],
+    ) -> Option<JobReason> {
         let size = job.size();
-        let rooms = workers.iter().map(|worker| (self.room(worker), &worker.id));
+        let rooms = workers.iter().map(|worker| (self.free_capacity(worker), &worker.id));
         let (room, worker) = rooms.min_by_key(|(room, _)| room.shortfall(&size))?;
         if size.is_plain() || room.fits(&size) {
             return None;
@@ -171,7 +176,7 @@ impl Machine {
     }
 
     /// Names the worker that is reserved for a ready job, or the job for which its room is.
-    pub(super) fn reservation(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn reservation_reason(&self, job: &Job) -> Option<JobReason> {
         if !job.is_ready() || self.indexes.sizes().is_empty() {
             return None;
         }
@@ -191,7 +196,7 @@ impl Machine {
         let has_room = |it: &&Reservation| {
             self.registry
                 .get(&it.worker)
-                .is_some_and(|it| self.serves(it, job) && self.has_room(it, &size))
+                .is_some_and(|it| self.accepts_job(it, job) && self.has_room(it, &size))
         };
         let shares_limit = |it: &&Reservation| {
             let rules = self.rules(&job.queue);

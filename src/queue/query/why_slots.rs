@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::jobs::reason::{JobReason, count};
+use crate::jobs::reason::{JobReason, format_count};
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -42,18 +42,20 @@ impl Machine {
     }
 
     /// Names the job for which a ready job's group or queue reserves its last slot.
-    pub(super) fn reserved_slot(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn reserved_slot_reason(&self, job: &Job) -> Option<JobReason> {
         let queue = self.queue(&job.queue).filter(|_| job.is_ready())?;
         let (rules, lane) = (queue.rules.as_ref()?, job.lane());
         let is_last = |limit: Option<u32>, active: u64| limit.map(u64::from) == Some(active + 1);
         let is_alive = |_: &_, _| true;
         let mut slots = LastSlots::new(self, &is_alive);
-        let group = self
-            .group_of(job)
-            .filter(|it| !rules.per_group.ordered && is_last(rules.per_group.limit, it.active()));
-        let (urgent, group) = match group.and_then(|group| slots.of_group(group, &lane)) {
+        let group = self.group_of(job).filter(|it| {
+            !rules.per_group.ordered && is_last(rules.per_group.limit, it.active_count())
+        });
+        let (urgent, group) = match group.and_then(|group| slots.group_reservation(group, &lane)) {
             Some(urgent) => (urgent, job.group().cloned()),
-            None if is_last(rules.limit, queue.active()) => (slots.of_queue(&lane)?, None),
+            None if is_last(rules.limit, queue.active_count()) => {
+                (slots.queue_reservation(&lane)?, None)
+            }
             None => return None,
         };
         let owner = group
@@ -70,7 +72,11 @@ impl Machine {
     ///
     /// The caller's token may be limited to this job's queue. A job of another queue is therefore
     /// named only if it waits for this job.
-    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
+    pub(super) fn waiting_holders_reason(
+        &self,
+        job: &Job,
+        shortage: Shortage,
+    ) -> Option<JobReason> {
         if !(shortage.workers || shortage.queue_limit || shortage.group_limit) {
             return None;
         }
@@ -79,7 +85,7 @@ impl Machine {
             let awaited = holder.constraints().awaits_job.and_then(|id| self.jobs.get(&id));
             let Some(awaited) = awaited.filter(|it| !it.status.is_final()) else { continue };
             let is_sibling = holder.queue == job.queue;
-            let holds_slot = shortage.workers && self.serves(worker, job)
+            let holds_slot = shortage.workers && self.accepts_job(worker, job)
                 || shortage.queue_limit && is_sibling
                 || shortage.group_limit && is_sibling && holder.group() == job.group();
             total += u64::from(holds_slot);
@@ -100,13 +106,13 @@ impl Machine {
         let text = format!(
             "{} that it needs while waiting for other jobs{examples}. If all holders wait, no job \
              can start: add slots, or use --after instead of waiting inside a job.",
-            count(total, "running job holds a slot", "running jobs hold slots")
+            format_count(total, "running job holds a slot", "running jobs hold slots")
         );
         (total > 0).then_some(JobReason::HoldersWaiting { text, running: total, jobs })
     }
 
     /// Counts the other groups and queues whose turn comes before this job's.
-    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
+    pub(super) fn turn_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
         if self.level < Level::GROUPS || !is_contended || job.is_held() {
             return None;
@@ -117,9 +123,10 @@ impl Machine {
         let (queues, has_all_queues) =
             if shortage.workers { self.queues_ahead(&lane, front) } else { (0, true) };
         let ahead = [
-            (groups > 0)
-                .then(|| format!("{} of its queue", count(groups, "other group", "other groups"))),
-            (queues > 0).then(|| count(queues, "other queue", "other queues")),
+            (groups > 0).then(|| {
+                format!("{} of its queue", format_count(groups, "other group", "other groups"))
+            }),
+            (queues > 0).then(|| format_count(queues, "other queue", "other queues")),
         ];
         let ahead: Vec<String> = ahead.into_iter().flatten().collect();
         let is_more = !(has_all_groups && has_all_queues);
@@ -138,7 +145,7 @@ impl Machine {
             sequence: *sequence,
         });
         let own = match self.group_of(job) {
-            Some(group) => group.lines().get(lane)?.offer()?.position,
+            Some(group) => group.lines().get(lane)?.next_offer()?.position,
             None => ungrouped?,
         };
         let (groups, is_all) = line.groups().count_below(&own, AHEAD_LEAVES_MAX);

@@ -10,7 +10,7 @@ impl Machine {
     /// worker that has a free slot.
     ///
     /// The caller's token may be limited to this job's queue, so the other job is not named.
-    pub(super) fn other_suspects(&self, job: &Job) -> Option<JobReason> {
+    pub(super) fn other_suspects_reason(&self, job: &Job) -> Option<JobReason> {
         if !job.is_suspect() {
             return None;
         }
@@ -18,12 +18,12 @@ impl Machine {
         let suitable = self.registry.iter().filter(|it| {
             it.state == WorkerState::Live
                 && it.intake.is_open()
-                && self.serves(it, job)
+                && self.accepts_job(it, job)
                 && self.is_large_enough(it, &size)
                 && !self.is_worker_draining(&it.id)
         });
         let (taken, others): (Vec<_>, Vec<_>) =
-            suitable.partition(|it| self.indexes.suspects().on(it).is_some());
+            suitable.partition(|it| self.indexes.suspects().on_worker(it).is_some());
         if others.iter().any(|it| self.is_worker_free(it) && self.has_room(it, &size)) {
             return None;
         }

@@ -9,7 +9,7 @@ use crate::jobs::dependencies::workflow::{
 };
 use crate::jobs::job::Status;
 use crate::jobs::job::cause::Cause;
-use crate::queue::job::{Job, Kind, cut};
+use crate::queue::job::{Job, Kind, truncate};
 use crate::queue::machine::Machine;
 use crate::types::JobId;
 
@@ -121,23 +121,25 @@ impl Machine {
                 budget -= 1;
                 if input.status != Status::Completed && seen.insert(input.sequence) {
                     found.push(input);
-                    open.extend((input.ended_waiting() || input.is_held()).then_some(input));
+                    open.extend((input.ended_while_waiting() || input.is_held()).then_some(input));
                 }
             }
         }
         // A job that failed because of an input explains nothing.
-        first_failure(&found).filter(|it| it.status == Status::Cancelled || !it.ended_waiting())
+        first_failure(&found)
+            .filter(|it| it.status == Status::Cancelled || !it.ended_while_waiting())
     }
 
     /// Returns the inputs of `job` that did not complete, and theirs if those have not run either.
-    fn causes_of<'a>(&'a self, job: &'a Job) -> Vec<&'a Job> {
+    fn failure_causes<'a>(&'a self, job: &'a Job) -> Vec<&'a Job> {
         let (mut open, mut seen, mut found) = (vec![job], BTreeSet::new(), Vec::new());
         while let Some(reader) = open.pop() {
             for input in self.inputs_of(reader).filter(|it| is_retryable(it)) {
                 if seen.insert(input.sequence) {
                     found.push(input);
                     open.extend(
-                        (input.ended_waiting() && !input.was_cancelled_by_user()).then_some(input),
+                        (input.ended_while_waiting() && !input.was_cancelled_by_user())
+                            .then_some(input),
                     );
                 }
             }
@@ -156,8 +158,8 @@ impl Machine {
                 let lacks_results = job.is_array()
                     && job.status != Status::Completed
                     && reader.status == Status::Failed;
-                let is_consequence =
-                    lacks_results || reader.ended_waiting() && !reader.was_cancelled_by_user();
+                let is_consequence = lacks_results
+                    || reader.ended_while_waiting() && !reader.was_cancelled_by_user();
                 if is_consequence && seen.insert(reader.sequence) {
                     open.push(reader);
                     found.extend((!reader.is_array()).then_some(reader));
@@ -235,19 +237,22 @@ impl Job {
             str::from_utf8(words.split(|byte| *byte == 0).next()?).ok()?.rsplit('/').next()
         };
         let name = self.options().meta.get("task").or_else(program);
-        cut(name.filter(|name| !name.is_empty()).unwrap_or(self.queue.as_str()), NAME_BYTES_MAX)
+        truncate(
+            name.filter(|name| !name.is_empty()).unwrap_or(self.queue.as_str()),
+            NAME_BYTES_MAX,
+        )
     }
 
     fn was_cancelled_by_user(&self) -> bool {
         let error = self.ending.as_ref().and_then(|it| it.error.as_deref()).unwrap_or_default();
         self.status == Status::Cancelled
             && !self.is_array()
-            && Cause::of(error, None) != Cause::Prerequisite
+            && Cause::classify(error, None) != Cause::Prerequisite
     }
 
     /// Returns whether the job ended while it was waiting for its inputs, and so never ran. That
     /// includes an array with an element that did not complete.
-    pub(crate) fn ended_waiting(&self) -> bool {
+    pub(crate) fn ended_while_waiting(&self) -> bool {
         let is_tied_up = self.extra.as_ref().is_some_and(|extra| extra.is_tied_up());
         let follows_element =
             || self.is_array() && self.members().is_some_and(|it| it.ended_badly() > 0);
@@ -259,7 +264,7 @@ impl Job {
 /// [`Workflow::first_failure`].
 pub(crate) fn first_failure<'a>(jobs: &[&'a Job]) -> Option<&'a Job> {
     let rank = |job: &Job| match job.status {
-        Status::Failed if !job.ended_waiting() => 0,
+        Status::Failed if !job.ended_while_waiting() => 0,
         Status::Cancelled => 1,
         Status::Failed | Status::Pending | Status::Running | Status::Completed => 2,
     };
@@ -273,13 +278,13 @@ fn is_retryable(job: &Job) -> bool {
 
 pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
     let mut counts = StatusCounts::default();
-    jobs.iter().for_each(|job| *counts.of_mut(job.status) += 1);
+    jobs.iter().for_each(|job| *counts.count_mut(job.status) += 1);
     counts
 }
 
 impl WorkflowGraph<'_> {
     /// Returns [`Workflow::related`] and [`Workflow::has_unrelated`].
-    fn related(&self, machine: &Machine) -> (Vec<JobId>, bool) {
+    fn related_jobs(&self, machine: &Machine) -> (Vec<JobId>, bool) {
         if !self.origin.is_array() {
             return (Vec::new(), false);
         }
@@ -287,7 +292,7 @@ impl WorkflowGraph<'_> {
         let id_for_retry = |job: &Job| machine.array_of(job).map_or(job.id, |array| array.id);
         let mut related = BTreeSet::from([self.origin.id]);
         let (before, after) =
-            (machine.causes_of(self.origin), machine.failed_because_of(&[self.origin]));
+            (machine.failure_causes(self.origin), machine.failed_because_of(&[self.origin]));
         let ids = before.into_iter().chain(after).map(id_for_retry);
         let mut ids: Vec<JobId> = ids.filter(|id| related.insert(*id)).collect();
         ids.truncate(RELATED_MAX);
@@ -297,7 +302,7 @@ impl WorkflowGraph<'_> {
     }
 
     pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
-        let (related, has_unrelated) = self.related(machine);
+        let (related, has_unrelated) = self.related_jobs(machine);
         let ids = |is_wanted: fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };

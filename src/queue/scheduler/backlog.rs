@@ -41,11 +41,13 @@ impl<'a> Backlog<'a> {
     ) -> Self {
         let mut open = Vec::new();
         for (lane, line) in lines {
-            let Some(pool) = workers.pool_of(Demand::of(machine, lane)) else { continue };
+            let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) else { continue };
             let source = Source { machine, proposed, lane, pool, is_kept: false };
             open.push(OpenLine::new(source, line));
-            let kept = workers.memory.kept().iter().filter(|(_, kept)| kept.lane == *lane);
-            open.extend(kept.filter_map(|(job, kept)| OpenLine::kept(source, *job, kept, quota)));
+            let kept = workers.memory.kept_turns().iter().filter(|(_, kept)| kept.lane == *lane);
+            open.extend(
+                kept.filter_map(|(job, kept)| OpenLine::from_kept_turn(source, *job, kept, quota)),
+            );
         }
         let (may_lose_worker, reserving) = (Vec::new(), Vec::new());
         let mut backlog =
@@ -82,7 +84,7 @@ impl<'a> Backlog<'a> {
 
     /// Returns whether the queue's limit or rate may stop it while its workers have free slots.
     fn may_run_out(&self, quota: &Quota<'a>) -> bool {
-        let Some(room) = quota.room() else { return false };
+        let Some(room) = quota.starts_left() else { return false };
         let registry = &self.machine.registry;
         let serves_a_line = |place: &&Place| {
             let mut lanes = self.lines.iter().map(|line| line.source.lane);
@@ -104,7 +106,7 @@ impl<'a> Backlog<'a> {
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first or its worker is reserved first.
     /// - A kept turn belongs to its job alone.
-    /// - See also [`Lane::outweighs`].
+    /// - See also [`Lane::can_use_turn_of`].
     fn first_turn_for(
         &self,
         at: usize,
@@ -119,7 +121,7 @@ impl<'a> Backlog<'a> {
         let is_wide = self.machine.indexes.wide().contains_key(&own.queue);
         let matters = may_run_out || is_wide || self.may_lose_worker.contains(&true);
         let target = next.target(is_grouped).filter(|_| matters);
-        let reach = target.map(|target| self.machine.registry.reach(target.worker));
+        let reach = target.map(|target| self.machine.registry.lane_scope(target.worker));
         let lends_turn = |(line, may_lose_worker): &(&OpenLine<'a>, &bool)| {
             let lane = line.source.lane;
             let is_used_up = match &reach {
@@ -129,7 +131,7 @@ impl<'a> Backlog<'a> {
                 }
                 Some(_) => !may_run_out && !**may_lose_worker,
             };
-            is_used_up && !line.source.is_kept && own.outweighs(lane, is_wide)
+            is_used_up && !line.source.is_kept && own.can_use_turn_of(lane, is_wide)
         };
         let lenders = self.lines.iter().zip(&self.may_lose_worker).filter(lends_turn);
         lenders.map(|(line, _)| line).chain([next]).filter_map(key).min()
@@ -137,7 +139,7 @@ impl<'a> Backlog<'a> {
 
     /// Assigns the job whose turn it is, or reserves workers for it. Call [`Backlog::refresh`]
     /// first.
-    pub(super) fn take(
+    pub(super) fn next_choice(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut Workers<'a>,
@@ -152,28 +154,29 @@ impl<'a> Backlog<'a> {
         let turns = (!is_plain).then(|| line.turns(is_grouped));
         if target.is_reserving {
             workers.reserve(pool, job, size);
-            if quota.is_scarce(group) && workers.reservations().iter().any(|it| it.job == job) {
+            if quota.is_limited_for(group) && workers.reservations().iter().any(|it| it.job == job)
+            {
                 quota.reserve(group);
             }
             self.reserving.push((job, turns?));
             return Some(Choice::Reserve);
         }
         let worker = workers.best_after_return(pool, job, &size).unwrap_or(target.worker);
-        let number = workers.take(pool, worker, &size)?;
-        quota.take(group);
+        let number = workers.allocate(pool, worker, &size)?;
+        quota.count_start(group);
         let overtaken = line.start(is_grouped, number, workers);
         let loses_turn = |(_, it): &mut (JobId, KeptTurn)| lane.size.covers(&it.lane.size);
         for (job, turns) in self.reserving.extract_if(.., loses_turn) {
-            workers.memory.keep(job, turns, true);
+            workers.memory.keep_turn(job, turns, true);
         }
         if let Some((job, turns)) = overtaken.zip(turns) {
-            workers.memory.keep(job, turns, false);
+            workers.memory.keep_turn(job, turns, false);
         }
         if self.machine.level() >= Level::GROUPS {
             // The worker's other tags matter only if there are other lines.
             let reach = match is_alone {
                 true => Reach { tags: lane.class.tags.clone(), is_dedicated: false },
-                false => self.machine.registry.reach(worker),
+                false => self.machine.registry.lane_scope(worker),
             };
             self.take_turn(&Start { lane: lane.clone(), reach, is_grouped }, number);
         }
@@ -200,7 +203,7 @@ impl<'a> Backlog<'a> {
         for line in self.lines.iter_mut().filter(|line| !line.source.is_kept) {
             let lane = line.source.lane;
             if lane.rank == start.lane.rank
-                && start.lane.outweighs(lane, is_wide)
+                && start.lane.can_use_turn_of(lane, is_wide)
                 && start.reach.includes(&start.lane, lane)
             {
                 line.move_back(start.is_grouped, number);

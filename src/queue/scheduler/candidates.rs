@@ -12,7 +12,7 @@ use crate::queue::scheduler::proposed::Proposed;
 use crate::types::{Fence, Incarnation, QueueName, WorkerId};
 
 /// If at most this many workers have a tag, they are examined instead of searching all workers.
-const FEW_MAX: usize = 8;
+const TAGGED_WORKERS_MAX: usize = 8;
 
 /// What the jobs of a lane require of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub(super) struct Demand<'a> {
 }
 
 impl<'a> Demand<'a> {
-    pub(super) fn of(machine: &Machine, lane: &'a Lane) -> Self {
+    pub(super) fn from_lane(machine: &Machine, lane: &'a Lane) -> Self {
         let Lane { queue, class, size, is_suspect, .. } = lane;
         Self { is_suspect: *is_suspect, size, class, queue: None }.in_queue(machine, queue)
     }
@@ -39,24 +39,28 @@ impl<'a> Demand<'a> {
     }
 
     /// Returns whether a worker accepts such jobs, and is large enough for the smallest.
-    pub(super) fn suits(self, machine: &Machine, worker: &Worker) -> bool {
+    pub(super) fn is_met_by(self, machine: &Machine, worker: &Worker) -> bool {
         machine.registry.accepts(worker, self.queue, self.class, self.size)
             && machine.is_large_enough(worker, self.size)
     }
 
     /// Returns the live workers that have one of the tags, if they are few.
-    pub(super) fn few_workers(self, machine: &'a Machine) -> Option<Vec<&'a Worker>> {
+    pub(super) fn tagged_workers_if_few(self, machine: &'a Machine) -> Option<Vec<&'a Worker>> {
         self.class.tags.as_slice().iter().find_map(|tag| {
-            let all: Vec<&Worker> =
-                machine.registry.with_tag(tag).take(FEW_MAX + 1).map(|it| &**it).collect();
-            (all.len() <= FEW_MAX).then_some(all)
+            let all: Vec<&Worker> = machine
+                .registry
+                .with_tag(tag)
+                .take(TAGGED_WORKERS_MAX + 1)
+                .map(|it| &**it)
+                .collect();
+            (all.len() <= TAGGED_WORKERS_MAX).then_some(all)
         })
     }
 }
 
 /// When a worker was last chosen. Proposals sort after all applied assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Chosen {
+enum LastChosen {
     Applied(Fence),
     Proposed(u64),
 }
@@ -66,14 +70,14 @@ enum Chosen {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WorkerRank<'a> {
     load: Load,
-    chosen: Chosen,
+    chosen: LastChosen,
     pub(super) worker: &'a WorkerId,
 }
 
 impl<'a> WorkerRank<'a> {
     /// Returns the rank without proposals, stopping attempts and extra slots, which only worsen it.
-    pub(super) fn at_best(place: &'a Place) -> Self {
-        let chosen = Chosen::Applied(place.last_assigned);
+    pub(super) fn best_case(place: &'a Place) -> Self {
+        let chosen = LastChosen::Applied(place.last_assigned);
         Self { load: place.load, chosen, worker: &place.worker }
     }
 }
@@ -98,15 +102,15 @@ impl Candidate<'_> {
 
     /// Returns whether a job with this demand and size can start here.
     pub(super) fn fits(&self, demand: Demand<'_>, point: &Point) -> bool {
-        self.admits(demand) && self.room.holds(demand.size, point)
+        self.admits(demand) && self.room.fits_point(demand.size, point)
     }
 
     /// Takes the room for the proposal with this number.
     pub(super) fn start(&mut self, demand: Demand<'_>, size: &Size, number: u64) {
         self.has_suspect |= demand.is_suspect;
-        self.room.take(size);
+        self.room.subtract(size);
         self.rank.load.running += size.slots();
-        self.rank.chosen = Chosen::Proposed(number);
+        self.rank.chosen = LastChosen::Proposed(number);
     }
 }
 
@@ -157,19 +161,20 @@ impl<'a> Candidates<'a> {
             return None;
         }
         let mut load = Load { running: self.machine.occupied_slots(worker), slots: worker.slots };
-        let mut chosen = Chosen::Applied(worker.last_assigned);
-        let mut has_suspect = self.machine.indexes.suspects().on(worker).is_some();
-        let taken = self.proposed.of_worker(&worker.id, worker.incarnation);
+        let mut chosen = LastChosen::Applied(worker.last_assigned);
+        let mut has_suspect = self.machine.indexes.suspects().on_worker(worker).is_some();
+        let taken = self.proposed.for_worker(&worker.id, worker.incarnation);
         if let Some(taken) = taken {
             load.running += taken.slots;
-            chosen = Chosen::Proposed(taken.number);
+            chosen = LastChosen::Proposed(taken.number);
             has_suspect |= taken.suspects > 0;
         }
         if load.running >= load.slots {
             return None;
         }
-        let mut room = if self.has_sizes { self.machine.room(worker) } else { Room::default() };
-        taken.iter().flat_map(|taken| &taken.sizes).for_each(|size| room.take(size));
+        let mut room =
+            if self.has_sizes { self.machine.free_capacity(worker) } else { Room::default() };
+        taken.iter().flat_map(|taken| &taken.sizes).for_each(|size| room.subtract(size));
         room.slots = load.slots - load.running;
         let rank = WorkerRank { load, chosen, worker: &worker.id };
         Some(Candidate { worker, rank, has_suspect, room, reserved: Vec::new() })

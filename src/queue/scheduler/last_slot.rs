@@ -67,16 +67,20 @@ impl<'a> LastSlots<'a> {
     ///
     /// Only the first group of a line reserves a slot. The other groups keep working until their
     /// turn comes, and a round skips at most one group for each such line.
-    pub(in crate::queue) fn of_group(&mut self, group: &'a Group, lane: &Lane) -> Option<JobId> {
+    pub(in crate::queue) fn group_reservation(
+        &mut self,
+        group: &'a Group,
+        lane: &Lane,
+    ) -> Option<JobId> {
         if self.machine.level() < Level::RESILIENCE || group.lines().count() < 2 {
             return None;
         }
-        let own = group.lines().get(lane)?.offer()?.position;
+        let own = group.lines().get(lane)?.next_offer()?.position;
         let lanes = group.lines().iter().take(OFFERS_MAX).map(GroupLine::lane);
         let lines = self.machine.indexes.lines();
         lanes.filter(|other| *other != lane).find_map(|other| {
             let (position, front) = lines.get(other)?.groups().get_min()?;
-            let is_first = group.lines().get(other)?.offer()?.job == front.job;
+            let is_first = group.lines().get(other)?.next_offer()?.job == front.job;
             let is_urgent =
                 *position < own && (position.rank, position.sequence) < (own.rank, own.sequence);
             let group = Some(&front.group);
@@ -87,7 +91,7 @@ impl<'a> LastSlots<'a> {
 
     /// Returns the job for which a queue withholds its last slot from the jobs of `lane`. Only a
     /// higher priority counts, because a reservation would override the turns of the groups.
-    pub(in crate::queue) fn of_queue(&mut self, lane: &Lane) -> Option<JobId> {
+    pub(in crate::queue) fn queue_reservation(&mut self, lane: &Lane) -> Option<JobId> {
         if self.machine.level() < Level::RESILIENCE {
             return None;
         }
@@ -140,7 +144,7 @@ impl<'a> LastSlots<'a> {
                 && worker.intake.is_open()
                 && registry.accepts_lane(worker, lane)
                 && self.machine.is_large_enough(worker, size)
-                && (!lane.is_suspect || self.machine.indexes.suspects().on(worker).is_none())
+                && (!lane.is_suspect || self.machine.indexes.suspects().on_worker(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
         };

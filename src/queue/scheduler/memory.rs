@@ -11,14 +11,14 @@ use crate::types::{JobId, Millis, WorkerId};
 const KEPT_MAX: usize = 64;
 
 /// How long a job in a large cluster reserves the same workers, before all are compared again.
-const COMPARE_EVERY_MS: u64 = 1000;
+const COMPARE_INTERVAL_MS: u64 = 1000;
 
 /// The turns that a job had when a smaller job overtook it.
 #[derive(Clone, Debug)]
 pub(super) struct KeptTurn {
     pub(super) lane: Lane,
-    pub(super) of_queue: Turn,
-    pub(super) of_group: Turn,
+    pub(super) queue_turn: Turn,
+    pub(super) group_turn: Turn,
 }
 
 /// The turns of overtaken jobs, and the workers that jobs have reserved or must avoid.
@@ -27,7 +27,7 @@ pub(super) struct KeptTurn {
 /// therefore send it behind other queues and groups, which would then take its reserved room.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    kept: BTreeMap<JobId, KeptTurn>,
+    kept_turns: BTreeMap<JobId, KeptTurn>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
     pub(super) returns: Returns,
@@ -37,21 +37,21 @@ impl Memory {
     /// Drops what no longer applies to `machine`.
     pub(super) fn expire(&mut self, machine: &Machine) {
         self.returns.sweep(machine);
-        self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_EVERY_MS);
-        self.kept.retain(|id, kept| {
+        self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
+        self.kept_turns.retain(|id, kept| {
             machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)
                 && machine.rules(&kept.lane.queue).is_none_or(|it| it.paused_ms.is_none())
         });
     }
 
-    pub(super) fn kept(&self) -> &BTreeMap<JobId, KeptTurn> {
-        &self.kept
+    pub(super) fn kept_turns(&self) -> &BTreeMap<JobId, KeptTurn> {
+        &self.kept_turns
     }
 
     /// Lets a job keep its turn, unless it has kept an earlier one.
-    pub(super) fn keep(&mut self, job: JobId, turn: KeptTurn, has_reservation: bool) {
-        if self.kept.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
-            self.kept.entry(job).or_insert(turn);
+    pub(super) fn keep_turn(&mut self, job: JobId, turn: KeptTurn, has_reservation: bool) {
+        if self.kept_turns.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
+            self.kept_turns.entry(job).or_insert(turn);
         }
     }
 

@@ -74,7 +74,7 @@ use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, WorkerId};
 pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
 pub(crate) use crate::queue::scheduler::memory::Memory;
 pub use crate::queue::scheduler::proposed::Proposed;
-pub(crate) use crate::queue::scheduler::reservations::{PATIENCE_MS, Reservation};
+pub(crate) use crate::queue::scheduler::reservations::{BLOCKER_AGE_MS_MIN, Reservation};
 
 static PLAIN: Size = Size::PLAIN;
 
@@ -227,8 +227,8 @@ pub(crate) fn place_with(
     let mut pairs = Vec::with_capacity(jobs.len());
     for (job, demand) in jobs.iter().zip(of_jobs) {
         let pool = workers.pool_of(demand)?;
-        let worker = workers.best(pool, &Point::of(&PLAIN))?;
-        workers.take(pool, worker, &PLAIN)?;
+        let worker = workers.best_worker(pool, &Point::from_size(&PLAIN))?;
+        workers.allocate(pool, worker, &PLAIN)?;
         pairs.push(Pair {
             job: job.id,
             worker: worker.id.clone(),

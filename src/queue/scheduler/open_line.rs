@@ -8,7 +8,7 @@ use crate::queue::index::skyline::Point;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::memory::KeptTurn;
-use crate::queue::scheduler::points::{GroupSizes, JobSizes, smallest_in};
+use crate::queue::scheduler::points::{GroupSizes, JobSizes, line_skyline};
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::{Target, Workers};
@@ -51,7 +51,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn single(turn: Turn, first: Option<(u64, JobId)>) -> Self {
-        Self { turn: Recency::Applied(turn), first, rest: Iter::over(&[]), unstarted: None }
+        Self { turn: Recency::Applied(turn), first, rest: Iter::from_slice(&[]), unstarted: None }
     }
 
     /// Moves to the next unproposed job. Returns the number of the latest proposal skipped.
@@ -71,12 +71,12 @@ impl<'a> Cursor<'a> {
     }
 
     /// Moves to the first sized job that has a target, and returns the target.
-    fn find(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<Target<'a>> {
+    fn find_target(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<Target<'a>> {
         let sizes = JobSizes(source.machine);
         loop {
             let (_, job) = self.first?;
-            if (source.is_kept || !workers.memory.kept().contains_key(&job))
-                && let Some(target) = workers.target(source.pool, &sizes.of(job)?)
+            if (source.is_kept || !workers.memory.kept_turns().contains_key(&job))
+                && let Some(target) = workers.target(source.pool, &sizes.point_of(job)?)
             {
                 return Some(target);
             }
@@ -87,7 +87,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the oldest job that the start of `first` overtakes, and that some worker could run.
-    fn overtaken(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<JobId> {
+    fn overtaken_job(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<JobId> {
         let ((started, _), jobs) = (self.first?, self.unstarted.as_mut()?);
         loop {
             let mut is_feasible = |point: &Point| workers.is_feasible(source.pool, point);
@@ -126,7 +126,7 @@ impl<'a> OpenLine<'a> {
         ungrouped.advance(source.proposed);
         let smallest = match source.lane.size.is_plain() {
             true => Vec::new(),
-            false => smallest_in(source.machine, source.lane, line),
+            false => line_skyline(source.machine, source.lane, line),
         };
         Self {
             source,
@@ -142,26 +142,26 @@ impl<'a> OpenLine<'a> {
     }
 
     /// Creates the line of a job that has kept its turn, unless the job has been proposed.
-    pub(super) fn kept(
+    pub(super) fn from_kept_turn(
         source: Source<'a>,
         id: JobId,
         kept: &KeptTurn,
         quota: &mut Quota<'a>,
     ) -> Option<Self> {
         let job = source.machine.job(id).filter(|_| source.proposed.number_of(id).is_none())?;
-        let mut ungrouped = Cursor::single(kept.of_group, Some((job.sequence, id)));
+        let mut ungrouped = Cursor::single(kept.group_turn, Some((job.sequence, id)));
         let mut groups = BTreeMap::new();
         if let Some(name) = job.group() {
             quota.examine(name)?;
-            let cursor = std::mem::replace(&mut ungrouped, Cursor::single(kept.of_group, None));
+            let cursor = std::mem::replace(&mut ungrouped, Cursor::single(kept.group_turn, None));
             groups.insert(cursor.key()?, (name, cursor));
         }
         Some(Self {
             source: Source { is_kept: true, ..source },
-            turn: Recency::Applied(kept.of_queue),
-            smallest: vec![Point::of(&job.size())],
+            turn: Recency::Applied(kept.queue_turn),
+            smallest: vec![Point::from_size(&job.size())],
             ungrouped,
-            unexamined: Iter::over(&[]),
+            unexamined: Iter::from_slice(&[]),
             groups,
             ungrouped_target: None,
             group_target: None,
@@ -172,7 +172,7 @@ impl<'a> OpenLine<'a> {
     /// Finds the next jobs and their targets. Returns `false` if there is none.
     pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut Workers<'a>) -> bool {
         let Source { lane, pool, .. } = self.source;
-        let version = (workers.claims(pool), quota.version());
+        let version = (workers.reservation_count(pool), quota.version());
         if self.reserves_at == Some(version) {
             return true;
         }
@@ -181,12 +181,12 @@ impl<'a> OpenLine<'a> {
             return false;
         }
         let any = match lane.size.is_plain() {
-            true => workers.target(pool, &Point::of(&Size::PLAIN)),
+            true => workers.target(pool, &Point::from_size(&Size::PLAIN)),
             false => self.smallest.iter().find_map(|point| workers.target(pool, point)),
         };
         let Some(any) = any.filter(|_| !quota.withholds_from(lane)) else { return false };
         let plain = lane.size.is_plain().then_some(any);
-        self.ungrouped_target = plain.or_else(|| self.ungrouped.find(self.source, workers));
+        self.ungrouped_target = plain.or_else(|| self.ungrouped.find_target(self.source, workers));
         self.group_target = self.find_group(quota, workers, plain);
         let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
         self.reserves_at = targets.all(|it| it.is_reserving).then_some(version);
@@ -218,7 +218,7 @@ impl<'a> OpenLine<'a> {
                 continue;
             }
             let mut first = self.groups.first_entry()?;
-            let target = plain.or_else(|| first.get_mut().1.find(source, workers));
+            let target = plain.or_else(|| first.get_mut().1.find_target(source, workers));
             let (name, key) = (first.get().0, first.get().1.key());
             if key != Some(*first.key()) {
                 let moved = first.remove();
@@ -280,8 +280,8 @@ impl<'a> OpenLine<'a> {
             Recency::Proposed(_) => self.source.machine.indexes.ready().next_turn(),
         };
         let group = self.first_group().filter(|_| is_grouped);
-        let of_group = applied(group.map_or(self.ungrouped.turn, |(turn, _)| turn));
-        KeptTurn { lane: self.source.lane.clone(), of_queue: applied(self.turn), of_group }
+        let group_turn = applied(group.map_or(self.ungrouped.turn, |(turn, _)| turn));
+        KeptTurn { lane: self.source.lane.clone(), queue_turn: applied(self.turn), group_turn }
     }
 
     /// Moves past the next job, which starts as the proposal with this number. Returns the job that
@@ -294,12 +294,12 @@ impl<'a> OpenLine<'a> {
     ) -> Option<JobId> {
         let source = self.source;
         if !is_grouped {
-            let overtaken = self.ungrouped.overtaken(source, workers);
+            let overtaken = self.ungrouped.overtaken_job(source, workers);
             self.ungrouped.advance(source.proposed);
             return overtaken;
         }
         let (_, (name, mut cursor)) = self.groups.pop_first()?;
-        let overtaken = cursor.overtaken(source, workers);
+        let overtaken = cursor.overtaken_job(source, workers);
         cursor.turn = Recency::Proposed(number);
         cursor.advance(source.proposed);
         self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));

@@ -2,7 +2,7 @@
 
 use crate::queue::index::group_jobs::Jobs;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position};
-use crate::queue::index::skyline::{Point, Points, Side, Wanted};
+use crate::queue::index::skyline::{Point, PointFilter, Points, Side};
 use crate::queue::index::workers::{CachedRoom, Place};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
@@ -16,16 +16,16 @@ const SUMMARIZE_EVERY: u64 = 251;
 pub(super) struct JobSizes<'a>(pub(super) &'a Machine);
 
 impl JobSizes<'_> {
-    pub(super) fn of(&self, job: JobId) -> Option<Point> {
-        self.0.job(job).map(|job| Point::of(&job.size()))
+    pub(super) fn point_of(&self, job: JobId) -> Option<Point> {
+        self.0.job(job).map(|job| Point::from_size(&job.size()))
     }
 }
 
 impl Points<u64, JobId> for JobSizes<'_> {
     const SIDE: Side = Side::Smallest;
 
-    fn any(&self, _: &u64, job: &JobId, wanted: &mut Wanted<'_>) -> bool {
-        self.of(*job).is_some_and(|point| wanted(&point))
+    fn any(&self, _: &u64, job: &JobId, wanted: &mut PointFilter<'_>) -> bool {
+        self.point_of(*job).is_some_and(|point| wanted(&point))
     }
 }
 
@@ -35,7 +35,7 @@ pub(super) struct GroupSizes<'a>(pub(super) &'a Machine, pub(super) &'a Lane);
 impl Points<Position, GroupFront> for GroupSizes<'_> {
     const SIDE: Side = Side::Smallest;
 
-    fn any(&self, position: &Position, front: &GroupFront, wanted: &mut Wanted<'_>) -> bool {
+    fn any(&self, position: &Position, front: &GroupFront, wanted: &mut PointFilter<'_>) -> bool {
         let Self(machine, lane) = *self;
         let group = machine.indexes.groups().get(&lane.queue, &front.group);
         let line = group.filter(|it| !it.state().rules.ordered).and_then(|it| it.lines().get(lane));
@@ -54,17 +54,17 @@ pub(super) struct LineSizes<'a>(pub(super) &'a Machine, pub(super) Demand<'a>);
 impl Points<Position, QueueName> for LineSizes<'_> {
     const SIDE: Side = Side::Smallest;
 
-    fn any(&self, position: &Position, queue: &QueueName, wanted: &mut Wanted<'_>) -> bool {
+    fn any(&self, position: &Position, queue: &QueueName, wanted: &mut PointFilter<'_>) -> bool {
         let Self(machine, Demand { is_suspect, size, class, .. }) = *self;
         let (queue, class, size) = (queue.clone(), class.clone(), size.clone());
         let lane = Lane { queue, rank: position.rank, class, is_suspect, size };
         let line = machine.indexes.lines().get(&lane);
-        line.is_some_and(|line| smallest_in(machine, &lane, line).iter().any(wanted))
+        line.is_some_and(|line| line_skyline(machine, &lane, line).iter().any(wanted))
     }
 }
 
 /// Returns the skyline of a line of sized jobs.
-pub(super) fn smallest_in(machine: &Machine, lane: &Lane, line: &Line) -> Vec<Point> {
+pub(super) fn line_skyline(machine: &Machine, lane: &Lane, line: &Line) -> Vec<Point> {
     let mut skyline = line.jobs().skyline(&JobSizes(machine)).to_vec();
     for point in line.groups().skyline(&GroupSizes(machine, lane)) {
         Side::Smallest.add(&mut skyline, *point);
@@ -78,12 +78,12 @@ pub(super) struct FreeRooms<'a>(pub(super) &'a Machine);
 impl Points<Place, CachedRoom> for FreeRooms<'_> {
     const SIDE: Side = Side::Largest;
 
-    fn any(&self, place: &Place, cached: &CachedRoom, wanted: &mut Wanted<'_>) -> bool {
+    fn any(&self, place: &Place, cached: &CachedRoom, wanted: &mut PointFilter<'_>) -> bool {
         let machine = self.0;
         wanted(cached.0.get_or_init(|| {
             let worker = machine.worker(&place.worker).filter(|it| machine.supports_leases(&it.id));
-            let room = worker.map(|worker| machine.room(worker)).unwrap_or_default();
-            Point::hashed(room.slots.into(), room.amounts())
+            let room = worker.map(|worker| machine.free_capacity(worker)).unwrap_or_default();
+            Point::from_hashed_names(room.slots.into(), room.amounts())
         }))
     }
 }
@@ -98,14 +98,14 @@ impl Machine {
         let Some(job) = self.job(id).filter(|job| job.is_ready()) else { return };
         let lane = job.lane();
         if let Some(line) = self.indexes.lines().get(&lane).filter(|_| !lane.size.is_plain()) {
-            smallest_in(self, &lane, line);
+            line_skyline(self, &lane, line);
         }
     }
 
     /// Computes the skylines of all lines of a restored state.
     pub(in crate::queue) fn summarize_lines(&self) {
         for (lane, line) in self.indexes.lines().iter().filter(|(it, _)| !it.size.is_plain()) {
-            smallest_in(self, lane, line);
+            line_skyline(self, lane, line);
         }
     }
 }

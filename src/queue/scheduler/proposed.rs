@@ -18,8 +18,8 @@ use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proposed {
     jobs: BTreeMap<JobId, Assignment>,
-    workers: BTreeMap<(WorkerId, Incarnation), Taken>,
-    queues: BTreeMap<QueueName, OfQueue>,
+    workers: BTreeMap<(WorkerId, Incarnation), WorkerProposals>,
+    queues: BTreeMap<QueueName, QueueProposals>,
     /// The number of the latest proposal. Proposals are numbered from 1.
     last: u64,
     /// The number of the latest proposal that was removed.
@@ -38,7 +38,7 @@ struct Assignment {
 
 /// The proposals for one incarnation of a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct WorkerProposals {
     pub(super) slots: u32,
     /// The sizes of the jobs that need resources.
     pub(super) sizes: Vec<Size>,
@@ -50,7 +50,7 @@ pub(super) struct Taken {
 
 /// The proposals for one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfQueue {
+struct QueueProposals {
     count: u64,
     groups: BTreeMap<GroupKey, u64>,
     /// The number of the latest proposal of each kind.
@@ -102,7 +102,10 @@ impl Proposed {
         }
         let start = Start {
             lane: job.lane(),
-            reach: machine.worker(worker).map(|it| machine.registry.reach(it)).unwrap_or_default(),
+            reach: machine
+                .worker(worker)
+                .map(|it| machine.registry.lane_scope(it))
+                .unwrap_or_default(),
             is_grouped: job.group().is_some(),
         };
         queue.starts.retain(|(other, number)| *other != start && *number > self.last_removed);
@@ -165,7 +168,7 @@ impl Proposed {
         self.jobs.len()
     }
 
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last_number(&self) -> u64 {
         self.last
     }
 
@@ -174,15 +177,19 @@ impl Proposed {
         self.jobs.get(&job).map(|assignment| assignment.number)
     }
 
-    pub(super) fn of_worker(&self, worker: &WorkerId, incarnation: Incarnation) -> Option<&Taken> {
+    pub(super) fn for_worker(
+        &self,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+    ) -> Option<&WorkerProposals> {
         self.workers.get(&(worker.clone(), incarnation))
     }
 
-    pub(super) fn in_queue(&self, queue: &QueueName) -> u64 {
+    pub(super) fn count_in_queue(&self, queue: &QueueName) -> u64 {
         self.queues.get(queue).map_or(0, |queue| queue.count)
     }
 
-    pub(super) fn in_group(&self, queue: &QueueName, group: &GroupKey) -> u64 {
+    pub(super) fn count_in_group(&self, queue: &QueueName, group: &GroupKey) -> u64 {
         self.queues.get(queue).and_then(|queue| queue.groups.get(group)).copied().unwrap_or(0)
     }
 

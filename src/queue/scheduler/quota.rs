@@ -21,7 +21,7 @@ pub(super) struct Quota<'a> {
     machine: &'a Machine,
     proposed: &'a Proposed,
     queue: &'a QueueName,
-    room: u64,
+    starts_left: u64,
     /// What remains of the concurrency limit alone, without the rate.
     slots: u64,
     last_slots: LastSlots<'a>,
@@ -35,21 +35,21 @@ pub(super) struct Quota<'a> {
 
 struct GroupQuota<'a> {
     group: &'a Group,
-    room: u64,
+    starts_left: u64,
     /// See [`Quota::slots`].
     slots: u64,
     /// Set if the group is ordered.
-    order: Option<Order<'a>>,
+    order: Option<OrderedJobs<'a>>,
 }
 
 /// The pending jobs of an ordered group that have not been proposed.
-struct Order<'a> {
+struct OrderedJobs<'a> {
     /// The sequence number of the only job that may start.
     first: Option<u64>,
     rest: Iter<'a, u64, JobId>,
 }
 
-impl Order<'_> {
+impl OrderedJobs<'_> {
     fn advance(&mut self, proposed: &Proposed) {
         let next = self.rest.find(|(_, id)| proposed.number_of(**id).is_none());
         self.first = next.map(|(sequence, _)| *sequence);
@@ -64,21 +64,24 @@ impl<'a> Quota<'a> {
         last_slots: LastSlots<'a>,
     ) -> Self {
         let known = machine.indexes.queues().get(queue);
-        let (room, slots, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?))) {
+        let (starts_left, slots, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?)))
+        {
             Some((known, rules)) => {
-                let room = known.room(machine.now()).saturating_sub(proposed.in_queue(queue));
-                let slots = slots_left(rules.limit, known.active() + proposed.in_queue(queue));
-                (room, slots, rules.per_group)
+                let starts_left =
+                    known.room(machine.now()).saturating_sub(proposed.count_in_queue(queue));
+                let slots =
+                    slots_left(rules.limit, known.active_count() + proposed.count_in_queue(queue));
+                (starts_left, slots, rules.per_group)
             }
             None => (u64::MAX, u64::MAX, GroupRules::default()),
         };
-        let room = if machine.is_held_for_bulk(queue) { 0 } else { room };
-        let (is_limited, groups) = (room != u64::MAX, BTreeMap::new());
+        let starts_left = if machine.is_blocked_by_bulk(queue) { 0 } else { starts_left };
+        let (is_limited, groups) = (starts_left != u64::MAX, BTreeMap::new());
         Self {
             machine,
             proposed,
             queue,
-            room,
+            starts_left,
             slots,
             last_slots,
             is_limited,
@@ -89,21 +92,21 @@ impl<'a> Quota<'a> {
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
-        self.room == 0
+        self.starts_left == 0
     }
 
     /// Returns how many more jobs the queue's limit and rate allow, if it has either.
-    pub(super) fn room(&self) -> Option<u64> {
-        self.is_limited.then_some(self.room)
+    pub(super) fn starts_left(&self) -> Option<u64> {
+        self.is_limited.then_some(self.starts_left)
     }
 
     /// Returns a number that changes whenever a job takes or reserves a part of the quota.
     pub(super) fn version(&self) -> u64 {
-        self.room
+        self.starts_left
     }
 
     /// Returns whether a limit or a rate applies to the jobs of a group.
-    pub(super) fn is_scarce(&self, group: Option<&GroupName>) -> bool {
+    pub(super) fn is_limited_for(&self, group: Option<&GroupName>) -> bool {
         self.is_limited || group.is_some() && !self.rules.is_empty()
     }
 
@@ -117,31 +120,36 @@ impl<'a> Quota<'a> {
         if let Some(known) = self.groups.get(&key) {
             return Some(known.group);
         }
-        let proposed = self.proposed.in_group(self.queue, &key);
+        let proposed = self.proposed.count_in_group(self.queue, &key);
         if self.rules.limit.is_some_and(|limit| proposed >= u64::from(limit)) {
             return None;
         }
         let group = self.machine.indexes.groups().get(self.queue, name)?;
-        let room = group.room(self.rules, self.machine.now()).saturating_sub(proposed);
-        let mut order =
-            self.rules.ordered.then(|| Order { first: None, rest: group.lines().order().iter() });
+        let starts_left =
+            group.free_starts(self.rules, self.machine.now()).saturating_sub(proposed);
+        let mut order = self
+            .rules
+            .ordered
+            .then(|| OrderedJobs { first: None, rest: group.lines().order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
-        let slots = slots_left(self.rules.limit, group.active() + proposed);
-        self.groups.insert(key, GroupQuota { group, room, slots, order });
+        let slots = slots_left(self.rules.limit, group.active_count() + proposed);
+        self.groups.insert(key, GroupQuota { group, starts_left, slots, order });
         Some(group)
     }
 
     /// Returns whether the queue has only one slot left, and reserves it for another lane.
     pub(super) fn withholds_from(&mut self, lane: &Lane) -> bool {
-        self.slots == 1 && self.last_slots.of_queue(lane).is_some()
+        self.slots == 1 && self.last_slots.queue_reservation(lane).is_some()
     }
 
     /// Returns whether an examined group may start the job with this lane and sequence number.
     pub(super) fn admits(&mut self, name: &GroupName, lane: &Lane, sequence: u64) -> bool {
-        let quota = self.groups.get(&GroupKey::new(name)).filter(|quota| quota.room > 0);
+        let quota = self.groups.get(&GroupKey::new(name)).filter(|quota| quota.starts_left > 0);
         quota.is_some_and(|quota| match &quota.order {
             Some(order) => order.first == Some(sequence),
-            None => quota.slots > 1 || self.last_slots.of_group(quota.group, lane).is_none(),
+            None => {
+                quota.slots > 1 || self.last_slots.group_reservation(quota.group, lane).is_none()
+            }
         })
     }
 
@@ -153,7 +161,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Counts a start.
-    pub(super) fn take(&mut self, group: Option<&GroupName>) {
+    pub(super) fn count_start(&mut self, group: Option<&GroupName>) {
         self.reserve(group);
         let quota = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name)));
         if let Some(order) = quota.and_then(|quota| quota.order.as_mut()) {
@@ -164,10 +172,10 @@ impl<'a> Quota<'a> {
     /// Keeps room for a job that cannot start yet. Otherwise other jobs could reach the limit, and
     /// the job would lose its worker's reservation.
     pub(super) fn reserve(&mut self, group: Option<&GroupName>) {
-        self.room -= 1;
+        self.starts_left -= 1;
         self.slots -= 1;
         if let Some(quota) = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name))) {
-            quota.room -= 1;
+            quota.starts_left -= 1;
             quota.slots -= 1;
         }
     }

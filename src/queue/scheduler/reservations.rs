@@ -23,7 +23,7 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Millis, WorkerId};
 
 /// A job reserves no further worker while the attempts in its way are younger than this.
-pub(crate) const PATIENCE_MS: u64 = 5000;
+pub(crate) const BLOCKER_AGE_MS_MIN: u64 = 5000;
 
 /// Maximum number of a worker's jobs that are checked for a wait, or for a detachment.
 const EXAMINED_MAX: usize = 64;
@@ -46,7 +46,7 @@ pub(crate) struct Reservation {
 pub(super) struct Models<'a> {
     machine: &'a Machine,
     demand: Demand<'a>,
-    few: Option<Vec<&'a Worker>>,
+    tagged_workers: Option<Vec<&'a Worker>>,
     all: Vec<KnownModel<'a>>,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Models<'a> {
         let suitable = machine.hardware().models().filter(|(capacity, model)| {
             #[cfg(test)]
             crate::queue::step_counter::count();
-            capacity.fits(demand.size) && model.may_take(demand.class)
+            capacity.fits(demand.size) && model.may_run(demand.class)
         });
         let known = |(capacity, model)| KnownModel {
             capacity,
@@ -76,7 +76,7 @@ impl<'a> Models<'a> {
             is_unsuitable: false,
         };
         let all = suitable.map(known).collect();
-        Self { machine, demand, few: demand.few_workers(machine), all }
+        Self { machine, demand, tagged_workers: demand.tagged_workers_if_few(machine), all }
     }
 
     /// Returns a worker that is large enough for a job. Unless `may_be_claimed`, it must be too
@@ -93,16 +93,16 @@ impl<'a> Models<'a> {
             crate::queue::step_counter::count();
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
-                && demand.suits(machine, worker)
+                && demand.is_met_by(machine, worker)
                 && candidates.is_alive(worker)
         };
         for known in &mut self.all {
             let is_excluded = known.is_unsuitable || known.is_claimed && !may_be_claimed;
-            if is_excluded || !known.capacity.holds(demand.size, point) {
+            if is_excluded || !known.capacity.fits_point(demand.size, point) {
                 continue;
             }
             let names = &known.model.workers;
-            known.example = known.example.or_else(|| match &self.few {
+            known.example = known.example.or_else(|| match &self.tagged_workers {
                 Some(few) => {
                     few.iter().copied().filter(|it| names.binary_search(&it.id).is_ok()).find(suits)
                 }
@@ -132,8 +132,8 @@ struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    fn suits(&self, machine: &Machine, worker: &Worker) -> bool {
-        Demand { size: &self.size, ..self.demand }.suits(machine, worker)
+    fn can_run_on(&self, machine: &Machine, worker: &Worker) -> bool {
+        Demand { size: &self.size, ..self.demand }.is_met_by(machine, worker)
     }
 
     /// A further reservation requires that some of every need is left. Jobs that wait for the same
@@ -148,17 +148,17 @@ impl Waiter<'_> {
 /// The reservations of one round.
 pub(super) struct Reservations<'a> {
     machine: &'a Machine,
-    undecided: Vec<Waiter<'a>>,
-    decided: Vec<Reservation>,
+    unresolved: Vec<Waiter<'a>>,
+    resolved: Vec<Reservation>,
 }
 
 impl<'a> Reservations<'a> {
     pub(super) fn new(machine: &'a Machine) -> Self {
-        Self { machine, undecided: Vec::new(), decided: Vec::new() }
+        Self { machine, unresolved: Vec::new(), resolved: Vec::new() }
     }
 
     pub(super) fn add(&mut self, job: JobId, demand: Demand<'a>, size: Size) {
-        self.undecided.push(Waiter { job, demand, size });
+        self.unresolved.push(Waiter { job, demand, size });
     }
 
     /// Returns whether the undecided reservations could keep a job from starting on a worker. If
@@ -170,62 +170,64 @@ impl<'a> Reservations<'a> {
         point: &Point,
     ) -> bool {
         let mut rest = None;
-        for waiter in self.undecided.iter().filter(|it| it.suits(self.machine, candidate.worker)) {
+        for waiter in
+            self.unresolved.iter().filter(|it| it.can_run_on(self.machine, candidate.worker))
+        {
             if waiter.demand.is_suspect && demand.is_suspect {
                 return true;
             }
-            rest.get_or_insert_with(|| candidate.room.clone()).take(&waiter.size);
+            rest.get_or_insert_with(|| candidate.room.clone()).subtract(&waiter.size);
         }
-        rest.is_some_and(|rest| !rest.holds(demand.size, point))
+        rest.is_some_and(|rest| !rest.fits_point(demand.size, point))
     }
 
     /// Chooses the workers of the undecided reservations, and returns all reservations. `wanted` is
     /// a worker that another job is about to take.
-    pub(super) fn decide(
+    pub(super) fn resolve(
         &mut self,
         candidates: &mut Candidates<'a>,
         memory: &mut Memory,
         wanted: Option<&'a Worker>,
     ) -> &[Reservation] {
         let machine = self.machine;
-        let is_large = machine.registry.free_places().len() > COMPARED_MAX;
-        for waiter in std::mem::take(&mut self.undecided) {
+        let is_large = machine.registry.free_workers().len() > COMPARED_MAX;
+        for waiter in std::mem::take(&mut self.unresolved) {
             let named = |name: &WorkerId| machine.worker(name).map(|it| &**it);
             let workers: Vec<&Worker> = match memory.reserved_by(waiter.job).filter(|_| is_large) {
                 Some(names) => {
                     let other = wanted.filter(|it| !names.contains(&it.id));
                     names.iter().filter_map(named).chain(other).collect()
                 }
-                None => waiter.demand.few_workers(machine).unwrap_or_else(|| {
+                None => waiter.demand.tagged_workers_if_few(machine).unwrap_or_else(|| {
                     machine.registry.free().filter_map(|it| named(&it.worker)).collect()
                 }),
             };
-            let chosen = choose(machine, &waiter, &workers, candidates);
+            let chosen = choose_workers(machine, &waiter, &workers, candidates);
             for worker in &chosen {
                 if let Some(candidate) = candidates.get_mut(worker) {
-                    candidate.room.take(&waiter.size);
+                    candidate.room.subtract(&waiter.size);
                     candidate.has_suspect |= waiter.demand.is_suspect;
                     candidate.reserved.push(waiter.size.clone());
-                    self.decided.push(Reservation { job: waiter.job, worker: worker.clone() });
+                    self.resolved.push(Reservation { job: waiter.job, worker: worker.clone() });
                 }
             }
             if is_large {
                 memory.set_reserved(waiter.job, chosen, machine.now());
             }
         }
-        &self.decided
+        &self.resolved
     }
 }
 
 /// Returns the workers that a job reserves.
-fn choose<'a>(
+fn choose_workers<'a>(
     machine: &Machine,
     waiter: &Waiter<'_>,
     workers: &[&'a Worker],
     candidates: &mut Candidates<'a>,
 ) -> Vec<WorkerId> {
     let mut ranked = Vec::new();
-    for &worker in workers.iter().filter(|it| waiter.suits(machine, it)) {
+    for &worker in workers.iter().filter(|it| waiter.can_run_on(machine, it)) {
         let candidate = candidates.examine(worker).filter(|it| waiter.may_reserve(it));
         ranked.extend(candidate.map(|it| (it.room.shortfall(&waiter.size), &worker.id)));
     }
@@ -233,9 +235,9 @@ fn choose<'a>(
     let (mut chosen, mut below_ms) = (Vec::new(), u64::MAX);
     for candidate in ranked.into_iter().filter_map(|(_, worker)| candidates.get(worker)) {
         let age_ms = blocker_age_ms(machine, candidate, &waiter.size);
-        if age_ms < below_ms && attainable(machine, candidate.worker).fits(&waiter.size) {
+        if age_ms < below_ms && attainable_room(machine, candidate.worker).fits(&waiter.size) {
             chosen.push(candidate.worker.id.clone());
-            if age_ms < PATIENCE_MS || is_planted(Bug::ReservationPinned) {
+            if age_ms < BLOCKER_AGE_MS_MIN || is_planted(Bug::ReservationPinned) {
                 break;
             }
             below_ms = age_ms / 2;
@@ -248,10 +250,10 @@ fn choose<'a>(
 /// end first.
 fn blocker_age_ms(machine: &Machine, candidate: &Candidate<'_>, size: &Size) -> u64 {
     let mut room = machine.capacity(candidate.worker);
-    candidate.reserved.iter().for_each(|size| room.take(size));
+    candidate.reserved.iter().for_each(|size| room.subtract(size));
     let mut jobs = candidate.worker.running.values().filter_map(|id| machine.job(*id));
     let blocker = jobs.find(|job| {
-        room.take(&job.size());
+        room.subtract(&job.size());
         !room.fits(size)
     });
     let started = blocker.and_then(|job| job.run.as_ref()).map(|run| machine.started_at(run));
@@ -268,12 +270,12 @@ fn first_detachment(machine: &Machine, worker: &Worker) -> Option<Millis> {
 
 /// Returns what a reservation can collect on a worker. A job that waits for another job keeps what
 /// it holds, because the reservation could keep that other job from starting.
-fn attainable(machine: &Machine, worker: &Worker) -> Room {
+fn attainable_room(machine: &Machine, worker: &Worker) -> Room {
     let mut room = machine.capacity(worker);
     for job in worker.running.values().take(EXAMINED_MAX).filter_map(|it| machine.job(*it)) {
         let awaited = job.constraints().awaits_job.and_then(|id| machine.job(id));
         if awaited.is_some_and(|awaited| !awaited.status.is_final()) {
-            room.take(&job.size());
+            room.subtract(&job.size());
         }
     }
     room

@@ -11,14 +11,14 @@ use crate::queue::index::hardware::skip_unknown;
 use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Turn};
 use crate::queue::index::skyline::Point;
 use crate::queue::index::sorted_map::{Iter, Ordered};
-use crate::queue::index::worker_classes::offered;
+use crate::queue::index::worker_classes::offered_classes;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::backlog::Backlog;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::last_slot::LastSlots;
 use crate::queue::scheduler::memory::Memory;
 use crate::queue::scheduler::open_line::{Key, Recency};
-use crate::queue::scheduler::points::{LineSizes, smallest_in};
+use crate::queue::scheduler::points::{LineSizes, line_skyline};
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::Workers;
@@ -77,7 +77,8 @@ impl<'a> Round<'a> {
         let mut demands = listed_demands(machine, names);
         let unlisted = unlisted_backlogs(machine, names);
         if !unlisted.is_empty() || !more.is_empty() {
-            let of_lines = unlisted.iter().flatten().map(|&(lane, _)| Demand::of(machine, lane));
+            let of_lines =
+                unlisted.iter().flatten().map(|&(lane, _)| Demand::from_lane(machine, lane));
             demands.extend(of_lines.chain(more.iter().copied()).map(|demand| (demand, None)));
             // The sort is stable, so a demand keeps its fronts.
             collections::sort_by_key(&mut demands, |(demand, _)| *demand);
@@ -87,20 +88,20 @@ impl<'a> Round<'a> {
             Workers::new(machine, alive, proposed, memory, demands.iter().map(|(it, _)| *it));
         for (pool, &(demand, lines)) in demands.iter().enumerate() {
             if let Some(lines) = lines.filter(|_| !demand.size.is_plain()) {
-                workers.expect(pool, lines.skyline(&LineSizes(machine, demand)));
+                workers.add_skyline(pool, lines.skyline(&LineSizes(machine, demand)));
             }
         }
         for &(lane, line) in unlisted.iter().flatten().filter(|(it, _)| !it.size.is_plain()) {
-            if let Some(pool) = workers.pool_of(Demand::of(machine, lane)) {
-                workers.expect(pool, &smallest_in(machine, lane, line));
+            if let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) {
+                workers.add_skyline(pool, &line_skyline(machine, lane, line));
             }
         }
-        let iter = |lines: Listed<'a>| lines.map_or_else(|| Iter::over(&[]), Ordered::iter);
+        let iter = |lines: Listed<'a>| lines.map_or_else(|| Iter::from_slice(&[]), Ordered::iter);
         let fronts = demands.iter().map(|&(demand, lines)| (demand, iter(lines))).collect();
         let (queues, heads) = (BTreeMap::new(), BinaryHeap::new());
         let mut round = Self { machine, alive, proposed, workers, fronts, queues, heads };
         (0..demands.len()).for_each(|pool| round.next_front(pool));
-        round.add_kept();
+        round.add_kept_turns();
         for lines in unlisted {
             if let Some(&(lane, _)) = lines.first() {
                 let key = (lane.rank, (Recency::Applied(Turn::default()), 0));
@@ -123,7 +124,7 @@ impl<'a> Round<'a> {
     fn next_front(&mut self, pool: usize) {
         let Some((demand, lines)) = self.fronts.get_mut(pool) else { return };
         if !demand.size.is_plain() {
-            if lines.peek().is_none() || !self.workers.is_useful(pool) {
+            if lines.peek().is_none() || !self.workers.may_have_target(pool) {
                 return;
             }
             let mut has_target = |point: &Point| self.workers.target(pool, point).is_some();
@@ -136,14 +137,14 @@ impl<'a> Round<'a> {
     }
 
     /// Adds the jobs that have kept their turns to `heads`.
-    fn add_kept(&mut self) {
+    fn add_kept_turns(&mut self) {
         let machine = self.machine;
-        for kept in self.workers.memory.kept().values() {
+        for kept in self.workers.memory.kept_turns().values() {
             let Some((lane, _)) = machine.indexes.lines().get_key_value(&kept.lane) else {
                 continue;
             };
-            if let Some(pool) = self.workers.pool_of(Demand::of(machine, lane)) {
-                let key = (lane.rank, (Recency::Applied(kept.of_queue), 0));
+            if let Some(pool) = self.workers.pool_of(Demand::from_lane(machine, lane)) {
+                let key = (lane.rank, (Recency::Applied(kept.queue_turn), 0));
                 self.heads.push(Reverse((key, Head::Kept(pool, &lane.queue))));
             }
         }
@@ -172,7 +173,8 @@ impl<'a> Round<'a> {
         while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
             match head {
                 // If the pool has no suitable worker, all its lines are dropped from the round.
-                Head::Front(pool, _) | Head::Kept(pool, _) if !self.workers.is_useful(pool) => {}
+                Head::Front(pool, _) | Head::Kept(pool, _)
+                    if !self.workers.may_have_target(pool) => {}
                 Head::Front(pool, queue) | Head::Kept(pool, queue) => {
                     if matches!(head, Head::Front(..)) {
                         self.next_front(pool);
@@ -191,7 +193,7 @@ impl<'a> Round<'a> {
                     let is_next = self.heads.peek().is_none_or(|Reverse((next, _))| key <= *next);
                     self.heads.push(Reverse((key, head)));
                     if is_next {
-                        return backlog.take(quota, &mut self.workers);
+                        return backlog.next_choice(quota, &mut self.workers);
                     }
                 }
             }
@@ -207,7 +209,7 @@ fn listed_demands<'a>(
 ) -> Vec<(Demand<'a>, Listed<'a>)> {
     let mut demands = Vec::new();
     let mut add = |fronts: &'a Fronts, is_suspect: bool, size: &'a Size| {
-        let classes = offered(&machine.registry, |from| {
+        let classes = offered_classes(&machine.registry, |from| {
             fronts.range::<_, Class>((from, Bound::Unbounded)).next()
         });
         for (class, lines) in classes {
@@ -254,18 +256,20 @@ fn unlisted_backlogs<'a>(
     names: &BTreeSet<String>,
 ) -> Vec<Vec<(&'a Lane, &'a Line)>> {
     let (ready, mut backlogs) = (machine.indexes.ready(), Vec::new());
-    for queue in ready.wide().keys().chain(named_queues(machine)).collect_set() {
+    for queue in ready.wide_queues().keys().chain(named_queues(machine)).collect_set() {
         for rank in 0..=PRIORITY_MAX {
             let next = |from: Bound<&Class>| {
                 let start = match from {
                     Bound::Unbounded => Lane::first_at(queue.clone(), rank),
                     Bound::Included(class) => Lane::first_in(queue.clone(), rank, class.clone()),
-                    Bound::Excluded(class) => Lane::after(queue.clone(), rank, class.clone()),
+                    Bound::Excluded(class) => {
+                        Lane::key_after_class(queue.clone(), rank, class.clone())
+                    }
                 };
                 let (lane, _) = ready.lines().range(start..).next()?;
                 (lane.queue == *queue && lane.rank == rank).then_some((&lane.class, lane))
             };
-            let classes = offered(&machine.registry, next).into_iter();
+            let classes = offered_classes(&machine.registry, next).into_iter();
             let lines: Vec<_> =
                 classes.flat_map(|(_, first)| ready.lines_needing_only(first, names)).collect();
             if !lines.is_empty() {

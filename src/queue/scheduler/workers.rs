@@ -65,7 +65,7 @@ impl<'a> Pool<'a> {
     }
 
     /// Refreshes ranks until the top worker's rank is current, and returns that rank.
-    fn first(&mut self, candidates: &Candidates<'a>) -> Option<WorkerRank<'a>> {
+    fn top_rank(&mut self, candidates: &Candidates<'a>) -> Option<WorkerRank<'a>> {
         loop {
             let Reverse(first) = *self.workers.peek()?;
             let candidate = candidates.get(first.worker).filter(|it| self.has_job_for(it));
@@ -79,31 +79,35 @@ impl<'a> Pool<'a> {
     }
 
     /// Adds a worker if it is suitable.
-    fn consider(&mut self, machine: &Machine, worker: &'a Worker, all: &mut Candidates<'a>) {
-        if self.demand.suits(machine, worker) {
+    fn add_if_suitable(&mut self, machine: &Machine, worker: &'a Worker, all: &mut Candidates<'a>) {
+        if self.demand.is_met_by(machine, worker) {
             self.workers.extend(all.examine(worker).map(|it| Reverse(it.rank)));
         }
     }
 
     fn start_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
-        let hashed: Vec<Point> = self.smallest.iter().map(|it| hash(self.demand, it)).collect();
-        let free = machine.registry.free_places();
+        let hashed: Vec<Point> =
+            self.smallest.iter().map(|it| hashed_point(self.demand, it)).collect();
+        let free = machine.registry.free_workers();
         let may_fit = any_may_fit(machine, &hashed);
-        let few = if may_fit { self.demand.few_workers(machine) } else { Some(Vec::new()) };
-        let rest = if few.is_some() { Iter::over(&[]) } else { free.iter() };
-        few.into_iter().flatten().for_each(|worker| self.consider(machine, worker, candidates));
+        let few =
+            if may_fit { self.demand.tagged_workers_if_few(machine) } else { Some(Vec::new()) };
+        let rest = if few.is_some() { Iter::from_slice(&[]) } else { free.iter() };
+        few.into_iter()
+            .flatten()
+            .for_each(|worker| self.add_if_suitable(machine, worker, candidates));
         self.search = Some(Search { rest, hashed });
     }
 }
 
 /// Makes the point of a job comparable with the workers' rooms.
-fn hash(demand: Demand<'_>, point: &Point) -> Point {
-    Point::hashed(point.slots(), point.needs(demand.size))
+fn hashed_point(demand: Demand<'_>, point: &Point) -> Point {
+    Point::from_hashed_names(point.slots(), point.needs(demand.size))
 }
 
 /// Returns `false` if no free worker has room for any of these sized jobs.
 fn any_may_fit(machine: &Machine, hashed: &[Point]) -> bool {
-    let largest = machine.registry.free_places().skyline(&FreeRooms(machine));
+    let largest = machine.registry.free_workers().skyline(&FreeRooms(machine));
     largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)))
 }
 
@@ -148,11 +152,11 @@ impl<'a> Workers<'a> {
             pools,
             full_pools: 0,
             has_sizes,
-            rest: machine.registry.free_places().iter(),
+            rest: machine.registry.free_workers().iter(),
             candidates: Candidates::new(machine, alive, proposed, has_sizes),
             reservations: Reservations::new(machine),
             memory,
-            last: proposed.last(),
+            last: proposed.last_number(),
         }
     }
 
@@ -162,14 +166,14 @@ impl<'a> Workers<'a> {
     }
 
     /// Announces the skyline of some of a pool's sized jobs. This must precede all searches.
-    pub(super) fn expect(&mut self, pool: usize, skyline: &[Point]) {
+    pub(super) fn add_skyline(&mut self, pool: usize, skyline: &[Point]) {
         if let Some(pool) = self.pools.get_mut(pool) {
             skyline.iter().for_each(|point| Side::Smallest.add(&mut pool.smallest, *point));
         }
     }
 
     /// Returns `false` if no job of a pool has a target.
-    pub(super) fn is_useful(&mut self, pool: usize) -> bool {
+    pub(super) fn may_have_target(&mut self, pool: usize) -> bool {
         let Some(known) = self.pools.get(pool) else { return false };
         if known.demand.size.is_plain() {
             return self.least_loaded(pool).is_some();
@@ -186,25 +190,25 @@ impl<'a> Workers<'a> {
     }
 
     /// Returns how many jobs of a pool reserve.
-    pub(super) fn claims(&self, pool: usize) -> u64 {
+    pub(super) fn reservation_count(&self, pool: usize) -> u64 {
         self.pools.get(pool).map_or(0, |pool| pool.claims)
     }
 
     /// Returns what a job of a pool can do.
     pub(super) fn target(&mut self, pool: usize, point: &Point) -> Option<Target<'a>> {
-        if let Some(worker) = self.best(pool, point) {
+        if let Some(worker) = self.best_worker(pool, point) {
             return Some(Target { worker, is_reserving: false });
         }
-        let worker = self.large_enough(pool, point, false)?;
+        let worker = self.find_large_enough(pool, point, false)?;
         (!is_planted(Bug::NoReservation)).then_some(Target { worker, is_reserving: true })
     }
 
     /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
     pub(super) fn is_feasible(&mut self, pool: usize, point: &Point) -> bool {
-        self.large_enough(pool, point, true).is_some()
+        self.find_large_enough(pool, point, true).is_some()
     }
 
-    fn large_enough(&mut self, pool: usize, point: &Point, any: bool) -> Option<&'a Worker> {
+    fn find_large_enough(&mut self, pool: usize, point: &Point, any: bool) -> Option<&'a Worker> {
         let machine = self.machine;
         let Pool { demand, models, .. } = self.pools.get_mut(pool)?;
         if demand.size.is_plain() {
@@ -215,7 +219,7 @@ impl<'a> Workers<'a> {
     }
 
     /// Returns the least loaded worker on which a job of a pool fits now.
-    pub(super) fn best(&mut self, at: usize, point: &Point) -> Option<&'a Worker> {
+    pub(super) fn best_worker(&mut self, at: usize, point: &Point) -> Option<&'a Worker> {
         if !self.has_sizes {
             let first = self.least_loaded(at)?;
             return self.candidates.get(first.worker).map(|it| it.worker);
@@ -243,7 +247,7 @@ impl<'a> Workers<'a> {
     ) -> Option<&'a Worker> {
         let job = self.machine.job(job)?;
         let returners = self.memory.returns.take(job)?;
-        let found = self.search(pool, &Point::of(size), &returners);
+        let found = self.search(pool, &Point::from_size(size), &returners);
         self.memory.returns.put(job, returners);
         found
     }
@@ -259,12 +263,13 @@ impl<'a> Workers<'a> {
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if !candidate.fits(demand, point) {
                 // One small job makes every worker a candidate for the large jobs of its pool.
-                if skipped.is_empty() && !any_may_fit(self.machine, &[hash(demand, point)]) {
+                if skipped.is_empty() && !any_may_fit(self.machine, &[hashed_point(demand, point)])
+                {
                     break;
                 }
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if self.reservations.may_exclude(candidate, demand, point) {
-                self.reservations.decide(&mut self.candidates, self.memory, Some(worker));
+                self.reservations.resolve(&mut self.candidates, self.memory, Some(worker));
             } else {
                 found = Some(worker);
             }
@@ -282,12 +287,15 @@ impl<'a> Workers<'a> {
             pool.start_search(machine, &mut self.candidates);
         }
         let is_ordinary = size.is_plain() && queue.is_none() && class.tags.is_empty();
-        if is_ordinary && class.work == Work::Commands && !machine.registry.has_unselective() {
+        if is_ordinary
+            && class.work == Work::Commands
+            && !machine.registry.has_unrestricted_worker()
+        {
             return None;
         }
         loop {
             let pool = self.pools.get_mut(at)?;
-            let first = pool.first(&self.candidates);
+            let first = pool.top_rank(&self.candidates);
             let rest = match &mut pool.search {
                 Some(Search { rest, hashed }) => {
                     let mut may_fit = |room: &Point| hashed.iter().any(|it| it.is_within(room));
@@ -296,15 +304,15 @@ impl<'a> Workers<'a> {
                 }
                 None => &mut self.rest,
             };
-            let may_be_better = |it: &Place| first.is_none_or(|f| WorkerRank::at_best(it) <= f);
+            let may_be_better = |it: &Place| first.is_none_or(|f| WorkerRank::best_case(it) <= f);
             let Some((place, _)) = rest.next_if(may_be_better) else { return first };
             let Some(worker) = machine.worker(&place.worker) else { continue };
             if !size.is_plain() {
-                pool.consider(machine, worker, &mut self.candidates);
+                pool.add_if_suitable(machine, worker, &mut self.candidates);
                 continue;
             }
             for pool in self.pools.iter_mut().filter(|pool| pool.demand.size.is_plain()) {
-                pool.consider(machine, worker, &mut self.candidates);
+                pool.add_if_suitable(machine, worker, &mut self.candidates);
             }
         }
     }
@@ -312,9 +320,9 @@ impl<'a> Workers<'a> {
     /// Returns whether a sized job could reserve this worker during the round.
     pub(super) fn is_reservable(&self, worker: &Worker) -> bool {
         let suits = |pool: &Pool<'_>| {
-            !pool.smallest.is_empty() && pool.demand.suits(self.machine, worker) && {
+            !pool.smallest.is_empty() && pool.demand.is_met_by(self.machine, worker) && {
                 let capacity = self.machine.capacity(worker);
-                pool.smallest.iter().any(|point| capacity.holds(pool.demand.size, point))
+                pool.smallest.iter().any(|point| capacity.fits_point(pool.demand.size, point))
             }
         };
         self.has_sizes && self.pools.iter().any(suits)
@@ -331,11 +339,11 @@ impl<'a> Workers<'a> {
 
     /// Returns the reservations so far. A job gets no worker if none has a free slot.
     pub(super) fn reservations(&mut self) -> &[Reservation] {
-        self.reservations.decide(&mut self.candidates, self.memory, None)
+        self.reservations.resolve(&mut self.candidates, self.memory, None)
     }
 
     /// Takes the room for a job of a pool, and returns the number of the proposal.
-    pub(super) fn take(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
+    pub(super) fn allocate(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
         let demand = self.pools.get(pool)?.demand;
         self.last += 1;
         self.candidates.get_mut(&worker.id)?.start(demand, size, self.last);

@@ -1,11 +1,11 @@
 //! Writes and restores the snapshot records of checkpoints.
 
-use crate::jobs::checkpoints::limits::{name_fault, totals_fault, value_fault};
+use crate::jobs::checkpoints::limits::{name_error, totals_error, value_error};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::snapshot::image::{CHECKPOINTS, GROUP_BYTES, ImageError, Part, part};
-use crate::queue::snapshot::restore_job::{contradiction, fence_is_past};
+use crate::queue::snapshot::image::{CHECKPOINTS, GROUP_BYTES, ImageError, Part, encode_part};
+use crate::queue::snapshot::restore_job::{inconsistency_error, is_issued_fence};
 use crate::types::{JobId, Level};
 
 impl Machine {
@@ -24,10 +24,10 @@ impl Machine {
             while bytes < GROUP_BYTES as u64
                 && let Some((id, record)) = all.next()
             {
-                bytes += record.weight();
+                bytes += record.accounted_bytes();
                 group.push((id, record));
             }
-            (!group.is_empty()).then(|| part(CHECKPOINTS, &group))
+            (!group.is_empty()).then(|| encode_part(CHECKPOINTS, &group))
         })
     }
 
@@ -40,17 +40,17 @@ impl Machine {
         let has_room = |job: &Job| {
             let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
             job.checkpoint(&saved.name).is_none()
-                && totals_fault(&saved.name, count + 1, bytes + saved.value.len()).is_none()
+                && totals_error(&saved.name, count + 1, bytes + saved.value.len()).is_none()
         };
         let is_valid = self.level >= Level::RESILIENCE
-            && name_fault(&saved.name).is_none()
-            && value_fault(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
-            && fence_is_past(self, saved.fence)
+            && name_error(&saved.name).is_none()
+            && value_error(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
+            && is_issued_fence(self, saved.fence)
             && self.jobs.get(&id).is_some_and(|job| has_room(job));
         if !is_valid {
-            return Err(contradiction(&format!("job {id} has an invalid checkpoint")));
+            return Err(inconsistency_error(&format!("job {id} has an invalid checkpoint")));
         }
-        self.change(id, |job| job.put_checkpoint(record));
+        self.change_job(id, |job| job.put_checkpoint(record));
         self.indexes.take_touched();
         Ok(())
     }

@@ -54,7 +54,7 @@ impl Machine {
         assert_eq!(rebuilt.allocations, self.allocations, "the sums of grants are inconsistent");
         assert!(self.allocations.grants().all(|grant| self.has_attempt_for(grant)));
         assert!(self.allocations.offers().all(|(worker, _)| self.supports_leases(worker)));
-        self.assert_waits_end();
+        self.assert_no_endless_waits();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
         for job in self.jobs.values() {
@@ -63,7 +63,7 @@ impl Machine {
             assert!(job.extra.iter().all(|extra| !extra.is_empty()), "job {}", job.id);
             assert_eq!(job.ending.is_some(), job.status.is_final(), "job {}", job.id);
             assert!(job.run.iter().all(|run| run.chosen.is_possible()), "job {}", job.id);
-            assert!(job.ending.iter().all(|ending| ending.order < self.next_ending));
+            assert!(job.ending.iter().all(|ending| ending.order < self.next_finish_order));
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
             let awaits_key = job.status == Status::Pending && self.key_user(job).is_some();
             assert_eq!(job.constraints().awaits_key, awaits_key, "job {}", job.id);
@@ -91,7 +91,7 @@ impl Machine {
     }
 
     /// Checks that no job would wait forever, and that batch counts are correct.
-    fn assert_waits_end(&self) {
+    fn assert_no_endless_waits(&self) {
         for (id, place, waiting) in self.dependencies.edges() {
             let is_open = self.can_be_awaited(id, place);
             let hears = |due: &Due| match due {
@@ -144,7 +144,7 @@ impl Machine {
         self.leases.records().for_each(|record| rebuilt.leases.restore(record));
         self.resource_records().for_each(|record| rebuilt.put_resources(record));
         for (order, due) in self.dependencies.due() {
-            rebuilt.dependencies.note(order, *due);
+            rebuilt.dependencies.queue_notification(order, *due);
         }
         for attempt in self.stopping.iter() {
             rebuilt.add_stopping(attempt.clone());
@@ -185,7 +185,7 @@ impl Machine {
             rebuilt.forgotten.keep(id, forgotten);
         }
         for cron in self.crons.after(None) {
-            let content = crons::content(&cron.new);
+            let content = crons::content_hash(&cron.new);
             rebuilt.crons.put(Cron { content, ..Cron::clone(cron) });
         }
         rebuilt

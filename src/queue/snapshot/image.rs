@@ -21,7 +21,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::cron::{LostSlots, NewCron};
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::Serves;
-use crate::jobs::options::{Options, Tags, known, known_value};
+use crate::jobs::options::{Options, Tags, deserialize_strict_options, deserialize_strict_value};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::jobs::resources::AttemptUsage;
@@ -238,7 +238,7 @@ pub(in crate::queue) struct JobRecord<'a> {
 
 #[derive(Serialize, Deserialize)]
 pub(in crate::queue) struct ExtraRecord<'a> {
-    #[serde(deserialize_with = "known_value")]
+    #[serde(deserialize_with = "deserialize_strict_value")]
     pub(in crate::queue) options: Option<Options>,
     pub(in crate::queue) held_ms: Option<Millis>,
     pub(in crate::queue) expires_ms: Option<Millis>,
@@ -266,7 +266,11 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) has_stale_inputs: Option<bool>,
     /// From [`Level::PLACEMENT`] on. Must stay last, because `None` is not serialized.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "known")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "deserialize_strict_options"
+    )]
     pub(in crate::queue) submitted: Option<Arc<Options>>,
 }
 
@@ -362,7 +366,7 @@ pub struct Part {
 }
 
 impl Part {
-    fn of(record: Vec<u8>) -> Self {
+    fn from_record(record: Vec<u8>) -> Self {
         Self { record, bodies: Vec::new() }
     }
 }
@@ -376,7 +380,7 @@ impl Machine {
             return Vec::new();
         }
         let mut shelves = BTreeMap::new();
-        for shelf in self.stored_parts().filter_map(|(_, _, stored)| stored.shelf()) {
+        for shelf in self.stored_parts().filter_map(|(_, _, stored)| stored.payload_file()) {
             shelves.entry(Arc::as_ptr(&shelf).addr()).or_insert(shelf);
         }
         shelves.values().filter_map(|shelf| shelf.pin()).collect()
@@ -401,7 +405,7 @@ impl Machine {
             now: self.now,
             limits: self.limits,
             next_sequence: self.next_sequence,
-            next_ending: self.next_ending,
+            next_ending: self.next_finish_order,
             dead_dropped: self.dead_dropped,
             crons_fired: self.crons_fired,
             digests: self.digests(),
@@ -419,7 +423,7 @@ impl Machine {
             ruled.filter_map(|(name, it)| Some((name, it.rules.as_deref()?))).peekable();
         let mut crons = self.crons.after(None).peekable();
         let mut workers = self.registry.iter().peekable();
-        let mut leases = grouped(LEASES, self.leases.records());
+        let mut leases = chunked_parts(LEASES, self.leases.records());
         let mut jobs = self.jobs.values().peekable();
         let mut forgotten = self.forgotten.iter().peekable();
         let mut uniques = self.uniques.timed().peekable();
@@ -427,20 +431,23 @@ impl Machine {
         let groups = std::iter::from_fn(move || {
             if ruled.peek().is_some() {
                 let group = ruled.by_ref().take(GROUP_QUEUES);
-                return Some(part(QUEUES, &group.collect::<Vec<(&QueueName, &Rules)>>()));
+                return Some(encode_part(QUEUES, &group.collect::<Vec<(&QueueName, &Rules)>>()));
             }
             if crons.peek().is_some() {
                 let mut bytes = 0;
                 let group = std::iter::from_fn(|| {
                     let cron = (bytes < GROUP_BYTES).then(|| crons.next()).flatten()?;
                     bytes = bytes.saturating_add(usize::try_from(cron.weight()).unwrap_or(bytes));
-                    Some(cron_out(cron))
+                    Some(cron_record(cron))
                 });
-                return Some(part(CRONS, &group.collect::<Vec<_>>()));
+                return Some(encode_part(CRONS, &group.collect::<Vec<_>>()));
             }
             if workers.peek().is_some() {
                 let group = workers.by_ref().take(GROUP_WORKERS);
-                return Some(part(WORKERS, &group.map(|it| worker_out(it)).collect::<Vec<_>>()));
+                return Some(encode_part(
+                    WORKERS,
+                    &group.map(|it| worker_record(it)).collect::<Vec<_>>(),
+                ));
             }
             if let Some(part) = leases.next() {
                 return Some(part);
@@ -452,18 +459,18 @@ impl Machine {
                     bytes = bytes.saturating_add(usize::try_from(job.weight()).unwrap_or(bytes));
                     Some(&**job)
                 });
-                return Some(jobs_out(&group.collect::<Vec<_>>()));
+                return Some(encode_jobs(&group.collect::<Vec<_>>()));
             }
             if forgotten.peek().is_none() && uniques.peek().is_none() {
                 due.peek()?;
-                let group = due.by_ref().take(GROUP_DUE).map(|(order, due)| due_out(order, due));
-                return Some(part(DUE, &group.collect::<Vec<_>>()));
+                let group = due.by_ref().take(GROUP_DUE).map(|(order, due)| due_record(order, due));
+                return Some(encode_part(DUE, &group.collect::<Vec<_>>()));
             }
             if forgotten.peek().is_none() {
                 let group = uniques.by_ref().take(GROUP_KEYS).map(|((queue, key), lock)| {
                     UniqueRecord { queue, key, job: lock.job, until: lock.until }
                 });
-                return Some(part(UNIQUES, &group.collect::<Vec<_>>()));
+                return Some(encode_part(UNIQUES, &group.collect::<Vec<_>>()));
             }
             let group = forgotten.by_ref().take(GROUP_IDS).map(|(id, it)| ForgottenRecord {
                 id,
@@ -471,49 +478,52 @@ impl Machine {
                 expires_ms: it.expires_ms,
                 status: it.status.map(job::status_code),
             });
-            Some(part(FORGOTTEN, &group.collect::<Vec<_>>()))
+            Some(encode_part(FORGOTTEN, &group.collect::<Vec<_>>()))
         });
         let keys = Arc::clone(&self.keys);
-        std::iter::once(part(HEADER, &header))
+        std::iter::once(encode_part(HEADER, &header))
             .chain(groups)
-            .chain(key_records(&keys).into_iter().map(|record| Ok(Part::of(record))))
-            .chain(grouped(STOPPING, self.stopping.iter()))
-            .chain(grouped(DRAINING, self.draining.iter()))
+            .chain(key_records(&keys).into_iter().map(|record| Ok(Part::from_record(record))))
+            .chain(chunked_parts(STOPPING, self.stopping.iter()))
+            .chain(chunked_parts(DRAINING, self.draining.iter()))
             .chain(self.output_parts())
-            .chain(grouped(RETAINED, self.indexes.results().retained()))
+            .chain(chunked_parts(RETAINED, self.indexes.results().retained()))
             .chain(self.checkpoint_parts())
             .chain(self.group_parts())
-            .chain(grouped(BULK, self.bulk.records()))
-            .chain((self.calendar != Calendar::default()).then(|| part(CALENDAR, &self.calendar)))
-            .chain(grouped_by(RESOURCES, GROUP_WORKERS, self.resource_records()))
-            .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
+            .chain(chunked_parts(BULK, self.bulk.records()))
+            .chain(
+                (self.calendar != Calendar::default())
+                    .then(|| encode_part(CALENDAR, &self.calendar)),
+            )
+            .chain(chunked_parts_with_size(RESOURCES, GROUP_WORKERS, self.resource_records()))
+            .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
     }
 
     fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
         let starts = self.indexes.ready().starts();
-        grouped(GROUPS, self.group_records())
-            .chain(grouped(SWEEPS, self.indexes.groups().sweeps().iter()))
-            .chain((starts > 0).then(|| part(STARTS, &starts)))
-            .chain(grouped(TURNS, self.turn_records()))
+        chunked_parts(GROUPS, self.group_records())
+            .chain(chunked_parts(SWEEPS, self.indexes.groups().sweeps().iter()))
+            .chain((starts > 0).then(|| encode_part(STARTS, &starts)))
+            .chain(chunked_parts(TURNS, self.turn_records()))
     }
 }
 
 /// Writes small items in records of [`GROUP_ATTEMPTS`].
-fn grouped<T: Serialize>(
+fn chunked_parts<T: Serialize>(
     code: u8,
     items: impl Iterator<Item = T>,
 ) -> impl Iterator<Item = Result<Part, JobId>> {
-    grouped_by(code, GROUP_ATTEMPTS, items)
+    chunked_parts_with_size(code, GROUP_ATTEMPTS, items)
 }
 
-fn grouped_by<T: Serialize>(
+fn chunked_parts_with_size<T: Serialize>(
     code: u8,
     count: usize,
     mut items: impl Iterator<Item = T>,
 ) -> impl Iterator<Item = Result<Part, JobId>> {
     std::iter::from_fn(move || {
         let group: Vec<T> = items.by_ref().take(count).collect();
-        (!group.is_empty()).then(|| part(code, &group))
+        (!group.is_empty()).then(|| encode_part(code, &group))
     })
 }
 
@@ -521,35 +531,36 @@ fn grouped_by<T: Serialize>(
 fn key_records(keys: &Keys) -> Vec<Vec<u8>> {
     let tokens: Vec<&Token> = keys.iter().collect();
     let groups = tokens.chunks(GROUP_TOKENS);
-    let mut records: Vec<_> = groups.map(|it| record(KEYS, &(keys.are_required(), it))).collect();
+    let mut records: Vec<_> =
+        groups.map(|it| encode_record(KEYS, &(keys.are_required(), it))).collect();
     if tokens.is_empty() && keys.are_required() {
-        records.push(record(KEYS, &(true, tokens)));
+        records.push(encode_record(KEYS, &(true, tokens)));
     }
     let revocations = keys.revocations();
     if *revocations != Revocations::default() {
-        records.push(record(REVOKED, &(revocations.is_complete, &revocations.ids)));
+        records.push(encode_record(REVOKED, &(revocations.is_complete, &revocations.ids)));
     }
     records
 }
 
-pub(super) fn record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {
+pub(super) fn encode_record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {
     let bytes = rmp_serde::to_vec(&(code, argument)).expect("a record fits MessagePack");
     assert!(bytes.len() <= RECORD_BYTES_MAX, "record too long: {} bytes", bytes.len());
     bytes
 }
 
-pub(super) fn part<T: Serialize>(code: u8, argument: &T) -> Result<Part, JobId> {
-    Ok(Part::of(record(code, argument)))
+pub(super) fn encode_part<T: Serialize>(code: u8, argument: &T) -> Result<Part, JobId> {
+    Ok(Part::from_record(encode_record(code, argument)))
 }
 
 /// Encodes a group of jobs, and locates their large payloads in the record.
-fn jobs_out(group: &[&Job]) -> Result<Part, JobId> {
+fn encode_jobs(group: &[&Job]) -> Result<Part, JobId> {
     let whole = group.iter().map(|job| job.whole().ok_or(job.id));
     let bodies: Vec<Whole<'_>> = whole.collect::<Result<_, _>>()?;
-    let jobs: Vec<_> = group.iter().zip(&bodies).map(|(job, body)| job_out(job, body)).collect();
-    let mut part = Part::of(record(JOBS, &jobs));
+    let jobs: Vec<_> = group.iter().zip(&bodies).map(|(job, body)| job_record(job, body)).collect();
+    let mut part = Part::from_record(encode_record(JOBS, &jobs));
     if group.iter().any(|job| matches!(job.body, Kept::Stored(_))) {
-        let written = bodies_in(&part.record).expect("a newly encoded record is valid");
+        let written = body_offsets(&part.record).expect("a newly encoded record is valid");
         part.bodies = (group.iter().zip(written))
             .filter_map(|(job, at)| match &job.body {
                 Kept::Here(_) => None,
@@ -561,7 +572,7 @@ fn jobs_out(group: &[&Job]) -> Result<Part, JobId> {
 }
 
 /// Returns the offset of each job's body in a record.
-fn bodies_in(record: &[u8]) -> Result<Vec<usize>, PackError> {
+fn body_offsets(record: &[u8]) -> Result<Vec<usize>, PackError> {
     let mut reader = Reader::new(record);
     reader.array_head()?;
     reader.unsigned()?;
@@ -576,7 +587,7 @@ fn bodies_in(record: &[u8]) -> Result<Vec<usize>, PackError> {
     Ok(bodies)
 }
 
-fn due_out(order: u64, due: &Due) -> DueRecord {
+fn due_record(order: u64, due: &Due) -> DueRecord {
     match *due {
         Due::Ended { job, status, below } => {
             DueRecord { order, job, status: Some(job::status_code(status)), below }
@@ -585,7 +596,7 @@ fn due_out(order: u64, due: &Due) -> DueRecord {
     }
 }
 
-fn cron_out(cron: &Cron) -> CronRecord {
+fn cron_record(cron: &Cron) -> CronRecord {
     CronRecord {
         new: Arc::clone(&cron.new),
         created: cron.created,
@@ -598,11 +609,11 @@ fn cron_out(cron: &Cron) -> CronRecord {
         fired: cron.fired,
         skipped: cron.skipped,
         made_up: cron.made_up,
-        additions: cron.additions(),
+        additions: cron.extension_fields(),
     }
 }
 
-fn worker_out(worker: &Worker) -> WorkerRecord {
+fn worker_record(worker: &Worker) -> WorkerRecord {
     WorkerRecord {
         id: worker.id.clone(),
         incarnation: worker.incarnation,
@@ -618,7 +629,7 @@ fn worker_out(worker: &Worker) -> WorkerRecord {
     }
 }
 
-fn job_out<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
+fn job_record<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
     JobRecord {
         id: job.id,
         queue: job.queue.as_str(),
@@ -649,7 +660,7 @@ fn job_out<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
             .extra
             .as_deref()
             .filter(|extra| has_record(extra))
-            .map(|extra| Box::new(extra_out(extra))),
+            .map(|extra| Box::new(extra_record(extra))),
     }
 }
 
@@ -660,7 +671,7 @@ fn has_record(extra: &Extra) -> bool {
             .is_empty()
 }
 
-fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
+fn extra_record(extra: &Extra) -> ExtraRecord<'_> {
     let past = extra.past.iter().map(|past| PastRecord {
         attempt: past.attempt,
         worker: past.worker.as_ref().map(WorkerId::as_str),

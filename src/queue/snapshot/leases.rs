@@ -6,7 +6,7 @@ use crate::queue::index::leases::{LeaseRecord, LeasedAttempt};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::ImageError;
-use crate::queue::snapshot::restore_job::contradiction;
+use crate::queue::snapshot::restore_job::inconsistency_error;
 use crate::types::Level;
 
 impl Machine {
@@ -22,7 +22,7 @@ impl Machine {
             }
         };
         if !is_valid || self.level < Level::RESILIENCE {
-            return Err(contradiction("a lease is invalid"));
+            return Err(inconsistency_error("a lease is invalid"));
         }
         self.leases.restore(record);
         Ok(())
@@ -41,7 +41,9 @@ impl Machine {
                     || self.supports_leases(&lease.worker))
         };
         match self.leases.iter().find(|lease| !is_valid(lease)) {
-            Some(lease) => Err(contradiction(&format!("job {} has an invalid lease", lease.job))),
+            Some(lease) => {
+                Err(inconsistency_error(&format!("job {} has an invalid lease", lease.job)))
+            }
             None => Ok(()),
         }
     }

@@ -109,7 +109,7 @@ impl Machine {
         });
         let end = outcome_unknown("the cluster was restored, and the job may have run before that");
         for id in unsure.map(|job| job.id).collect::<Vec<_>>() {
-            self.end(id, end.clone(), &mut Vec::new());
+            self.finish_job(id, end.clone(), &mut Vec::new());
         }
     }
 

@@ -4,7 +4,7 @@ use crate::jobs::job::{Serves, Status, WORKER_SLOTS_MAX};
 use crate::queue::index::resources::{Grant, ResourceRecord};
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::ImageError;
-use crate::queue::snapshot::restore_job::contradiction;
+use crate::queue::snapshot::restore_job::inconsistency_error;
 use crate::types::Level;
 
 impl Machine {
@@ -24,7 +24,7 @@ impl Machine {
             ResourceRecord::Offer(worker, offer) => self.allocations.set_offer(&worker, offer),
             ResourceRecord::Grant(grant) => self.allocations.put(grant),
             ResourceRecord::Selection(worker, selection) => {
-                self.registry.select(&worker, selection)
+                self.registry.set_selection(&worker, selection)
             }
         }
     }
@@ -32,25 +32,27 @@ impl Machine {
     pub(super) fn restore_resources(&mut self, record: ResourceRecord) -> Result<(), ImageError> {
         let is_valid = match &record {
             ResourceRecord::Offer(worker, offer) => {
-                self.supports_leases(worker) && !offer.is_empty() && offer.fault().is_none()
+                self.supports_leases(worker)
+                    && !offer.is_empty()
+                    && offer.validation_error().is_none()
             }
             ResourceRecord::Grant(grant) => {
                 grant.extra_slots < WORKER_SLOTS_MAX
                     && (grant.extra_slots > 0 || !grant.resources.is_empty())
-                    && grant.resources.fault().is_none()
+                    && grant.resources.validation_error().is_none()
                     && self.has_attempt_for(grant)
-                    && self.allocations.can_count(grant)
+                    && self.allocations.can_add(grant)
             }
             ResourceRecord::Selection(worker, selection) => {
                 self.level >= Level::PLACEMENT
                     && self.supports_leases(worker)
                     && self.worker(worker).is_some_and(|it| it.serves == Serves::Commands)
                     && !selection.is_empty()
-                    && selection.fault().is_none()
+                    && selection.validation_error().is_none()
             }
         };
         if !is_valid || self.level < Level::RESILIENCE {
-            return Err(contradiction("an offer or a grant of resources is invalid"));
+            return Err(inconsistency_error("an offer or a grant of resources is invalid"));
         }
         self.put_resources(record);
         Ok(())

@@ -37,7 +37,7 @@ use crate::queue::snapshot::image::{
     TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
-    SharedNames, contradiction, ending_in, fence_is_past, fits,
+    SharedNames, check_consistent, decode_ending, inconsistency_error, is_issued_fence,
 };
 use crate::queue::snapshot::results::OutputRecord;
 use crate::queue::tokens::{Keys, REVOKED_MAX, Revocations, Token};
@@ -54,14 +54,14 @@ pub struct Restore {
     /// Set by the trailer.
     digest: Option<Digest>,
     /// The code of the last record.
-    last: u8,
+    last_code: u8,
     last_job: Option<JobId>,
     /// Cached, because consecutive jobs are usually in the same queue.
     last_queue: Option<QueueName>,
-    last_ruled: Option<QueueName>,
+    last_rules_queue: Option<QueueName>,
     last_cron: Option<CronName>,
     last_worker: Option<WorkerId>,
-    last_forgotten: Option<JobId>,
+    last_purged: Option<JobId>,
     last_unique: Option<Place>,
     last_due: Option<u64>,
     last_token: Option<TokenId>,
@@ -106,7 +106,7 @@ impl Restore {
             OUTPUTS | RETAINED | CHECKPOINTS => (DRAINING, code),
             _ => (code, 0),
         };
-        if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
+        if place(code) < place(self.last_code) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
@@ -114,80 +114,80 @@ impl Restore {
                  operations, calendar, resources, trailer",
             ));
         }
-        self.last = code;
+        self.last_code = code;
         match code {
-            HEADER => self.header(argument(record)?),
+            HEADER => self.restore_header(decode(record)?),
             QUEUES => {
                 // Without the box, a full record would exceed the decoder's memory allowance.
-                let List::<(QueueName, Box<Rules>)>(group) = argument(record)?;
-                group.into_iter().try_for_each(|(name, rules)| self.queue(name, *rules))
+                let List::<(QueueName, Box<Rules>)>(group) = decode(record)?;
+                group.into_iter().try_for_each(|(name, rules)| self.restore_queue(name, *rules))
             }
             CRONS => {
-                let List::<CronRecord>(group) = argument(record)?;
-                group.into_iter().try_for_each(|cron| self.cron(cron))
+                let List::<CronRecord>(group) = decode(record)?;
+                group.into_iter().try_for_each(|cron| self.restore_cron(cron))
             }
             WORKERS => {
-                let List::<WorkerRecord>(group) = argument(record)?;
-                group.into_iter().try_for_each(|worker| self.worker(worker))
+                let List::<WorkerRecord>(group) = decode(record)?;
+                group.into_iter().try_for_each(|worker| self.restore_worker(worker))
             }
             JOBS => {
-                let List::<JobRecord<'_>>(group) = argument(record)?;
-                group.into_iter().try_for_each(|job| self.job(&job, file))
+                let List::<JobRecord<'_>>(group) = decode(record)?;
+                group.into_iter().try_for_each(|job| self.restore_job(&job, file))
             }
             FORGOTTEN => {
-                let List::<ForgottenRecord>(group) = argument(record)?;
-                group.into_iter().try_for_each(|it| self.forgotten(&it))
+                let List::<ForgottenRecord>(group) = decode(record)?;
+                group.into_iter().try_for_each(|it| self.restore_purged_id(&it))
             }
             UNIQUES => {
-                let List::<UniqueIn>(group) = argument(record)?;
-                group.into_iter().try_for_each(|it| self.unique(it))
+                let List::<UniqueIn>(group) = decode(record)?;
+                group.into_iter().try_for_each(|it| self.restore_unique_key(it))
             }
             DUE => {
-                let List::<DueRecord>(group) = argument(record)?;
-                group.into_iter().try_for_each(|it| self.due(&it))
+                let List::<DueRecord>(group) = decode(record)?;
+                group.into_iter().try_for_each(|it| self.restore_notification(&it))
             }
             KEYS => {
-                let (is_required, List::<Token>(group)) = argument(record)?;
-                self.tokens(is_required, group)
+                let (is_required, List::<Token>(group)) = decode(record)?;
+                self.restore_tokens(is_required, group)
             }
             REVOKED => {
-                let (is_complete, List::<TokenId>(ids)) = argument(record)?;
-                self.revocations(is_complete, &ids)
+                let (is_complete, List::<TokenId>(ids)) = decode(record)?;
+                self.restore_revocations(is_complete, &ids)
             }
             STOPPING => {
-                let List::<StoppingAttempt>(group) = argument(record)?;
-                group.into_iter().try_for_each(|attempt| self.stopping(attempt))
+                let List::<StoppingAttempt>(group) = decode(record)?;
+                group.into_iter().try_for_each(|attempt| self.restore_stopping(attempt))
             }
             DRAINING => {
-                let List::<WorkerId>(group) = argument(record)?;
-                group.iter().try_for_each(|worker| self.draining(worker))
+                let List::<WorkerId>(group) = decode(record)?;
+                group.iter().try_for_each(|worker| self.restore_draining(worker))
             }
-            GROUPS | SWEEPS | STARTS | TURNS => self.groups(code, record),
+            GROUPS | SWEEPS | STARTS | TURNS => self.restore_groups(code, record),
             LEASES => {
-                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_lease(it))
             }
             RESOURCES => {
-                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_resources(it))
             }
             CHECKPOINTS => {
-                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
                 records.into_iter().try_for_each(|(id, it)| machine.restore_checkpoint(id, it))
             }
-            BULK => self.bulk_operations(record),
-            CALENDAR => self.calendar(argument(record)?),
+            BULK => self.restore_bulk_operations(record),
+            CALENDAR => self.restore_calendar(decode(record)?),
             OUTPUTS => {
                 let (machine, List::<OutputRecord<'_>>(group)) =
-                    (machine(&mut self.machine)?, argument(record)?);
+                    (machine_mut(&mut self.machine)?, decode(record)?);
                 group.iter().try_for_each(|it| machine.restore_output(it, file))
             }
             RETAINED => {
                 let (machine, List::<(JobId, JobId)>(group)) =
-                    (machine(&mut self.machine)?, argument(record)?);
+                    (machine_mut(&mut self.machine)?, decode(record)?);
                 group.into_iter().try_for_each(|(reader, id)| machine.restore_retained(reader, id))
             }
-            TRAILER => self.trailer(&argument(record)?),
+            TRAILER => self.restore_trailer(&decode(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),
         }
     }
@@ -208,21 +208,21 @@ impl Restore {
         }
     }
 
-    fn header(&mut self, header: Header) -> Result<(), ImageError> {
+    fn restore_header(&mut self, header: Header) -> Result<(), ImageError> {
         let level = level_of(header.version)?;
         // Larger counters could overflow, and no log is that long.
         let far =
             header.applied.0 | header.next_sequence | header.next_ending | header.dead_dropped;
         let far = far | header.crons_fired;
         if far > COUNTER_MAX {
-            return Err(contradiction("a counter is out of bounds"));
+            return Err(inconsistency_error("a counter is out of bounds"));
         }
         let ascending = header.digests.is_sorted_by(|(one, _), (next, _)| one < next);
         let taken = |(index, _): &(Index, Digest)| {
             index.0.is_multiple_of(DIGEST_EVERY) && index.0 > 0 && *index <= header.applied
         };
         if !ascending || header.digests.len() > DIGESTS_KEPT || !header.digests.iter().all(taken) {
-            return Err(contradiction("the list of digests is invalid"));
+            return Err(inconsistency_error("the list of digests is invalid"));
         }
         self.machine = Some(Machine {
             applied: header.applied,
@@ -231,7 +231,7 @@ impl Restore {
             now: header.now,
             limits: header.limits,
             next_sequence: header.next_sequence,
-            next_ending: header.next_ending,
+            next_finish_order: header.next_ending,
             dead_dropped: header.dead_dropped,
             crons_fired: header.crons_fired,
             digests: header.digests.into_iter().collect(),
@@ -241,18 +241,18 @@ impl Restore {
         Ok(())
     }
 
-    fn calendar(&mut self, calendar: Calendar) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_calendar(&mut self, calendar: Calendar) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         if !calendar.is_valid() || machine.level < Level::RESILIENCE {
-            return Err(contradiction("the calendar is invalid"));
+            return Err(inconsistency_error("the calendar is invalid"));
         }
         machine.calendar = calendar;
         Ok(())
     }
 
-    fn queue(&mut self, name: QueueName, rules: Rules) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_ruled, name.clone(), "queues by name")?;
+    fn restore_queue(&mut self, name: QueueName, rules: Rules) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_rules_queue, name.clone(), "queues by name")?;
         let fits = !rules.is_empty()
             && machine.indexes.ruled() < RULED_QUEUES_MAX
             && QueueChange::Limit(rules.limit).fault().is_none()
@@ -261,19 +261,19 @@ impl Restore {
             && (rules.per_group.is_empty() || machine.level >= Level::GROUPS)
             && (rules.rate.is_some() || !rules.rests && rules.next_start_us == 0)
             && rules.retain.is_none_or(|it| {
-                let is_place = it.scanned <= it.until && it.until <= machine.next_ending;
+                let is_place = it.scanned <= it.until && it.until <= machine.next_finish_order;
                 is_place && it.rule.fault().is_none()
             });
         if !fits {
-            return Err(contradiction(&format!("queue {name} has invalid rules")));
+            return Err(inconsistency_error(&format!("queue {name} has invalid rules")));
         }
         machine.indexes.change_rules(&name, |new| *new = rules);
         Ok(())
     }
 
-    fn cron(&mut self, it: CronRecord) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_cron, it.new.name.clone(), "crons by name")?;
+    fn restore_cron(&mut self, it: CronRecord) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_cron, it.new.name.clone(), "crons by name")?;
         let error_bytes = it.last_error.as_ref().map_or(0, |error| error.len());
         let (lost, source) = it.additions.unwrap_or_default();
         let fits = it.new.fault().is_none()
@@ -284,7 +284,7 @@ impl Restore {
             && it.fired | it.skipped | lost.left_out | lost.refused <= COUNTER_MAX
             && it.made_up <= MADE_UP_MAX;
         if !fits {
-            return Err(contradiction(&format!("cron {} is invalid", it.new.name)));
+            return Err(inconsistency_error(&format!("cron {} is invalid", it.new.name)));
         }
         machine.crons.put(Cron {
             paused_ms: it.paused_ms,
@@ -302,20 +302,20 @@ impl Restore {
         Ok(())
     }
 
-    fn worker(&mut self, it: WorkerRecord) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_worker, it.id.clone(), "workers by name")?;
+    fn restore_worker(&mut self, it: WorkerRecord) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_worker, it.id.clone(), "workers by name")?;
         let state = WorkerState::from_code(it.state)
-            .ok_or_else(|| contradiction("a worker has an unknown state"))?;
+            .ok_or_else(|| inconsistency_error("a worker has an unknown state"))?;
         let intake = Intake::from_code(it.intake)
-            .ok_or_else(|| contradiction("a worker has an unknown intake mode"))?;
+            .ok_or_else(|| inconsistency_error("a worker has an unknown intake mode"))?;
         let fits = (1..=WORKER_SLOTS_MAX).contains(&it.slots)
-            && workers::serves_is_valid(&it.serves)
+            && workers::is_valid_serves(&it.serves)
             && it.tags.fault().is_none()
             && it.incarnation <= Incarnation::MAX
-            && fence_is_past(machine, it.last_assigned);
+            && is_issued_fence(machine, it.last_assigned);
         if !fits {
-            return Err(contradiction(&format!("worker {} is invalid", it.id)));
+            return Err(inconsistency_error(&format!("worker {} is invalid", it.id)));
         }
         machine.registry.put(Worker {
             id: it.id,
@@ -334,10 +334,10 @@ impl Restore {
         Ok(())
     }
 
-    fn job(&mut self, it: &JobRecord<'_>, file: &Placed<'_>) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_job, it.id, "jobs by id")?;
-        let wrong = |what: &str| contradiction(&format!("job {} has {what}", it.id));
+    fn restore_job(&mut self, it: &JobRecord<'_>, file: &Placed<'_>) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_job, it.id, "jobs by id")?;
+        let wrong = |what: &str| inconsistency_error(&format!("job {} has {what}", it.id));
         let queue = match &self.last_queue {
             Some(last) if last.as_str() == it.queue => last.clone(),
             Some(_) | None => {
@@ -351,10 +351,10 @@ impl Restore {
         if kind == Kind::Command && std::str::from_utf8(it.body).is_err() {
             return Err(wrong("a command that is not valid UTF-8"));
         }
-        let run = it.run.as_ref().map(|run| self.names.run(machine, run)).transpose()?;
-        let ending = it.ending.as_ref().map(ending_in).transpose()?;
+        let run = it.run.as_ref().map(|run| self.names.decode_run(machine, run)).transpose()?;
+        let ending = it.ending.as_ref().map(decode_ending).transpose()?;
         let extra = it.extra.as_deref();
-        let extra = extra.map(|extra| self.names.extra(machine, extra)).transpose()?;
+        let extra = extra.map(|extra| self.names.decode_extra(machine, extra)).transpose()?;
         let asked = extra.as_ref().and_then(|extra| extra.submitted_options());
         let body = match kind {
             Kind::Command => Kept::Here(Arc::from(it.body.as_ref())),
@@ -375,7 +375,7 @@ impl Restore {
             extra: extra.map(Arc::new),
         };
         if let Some(fault) = job.asked().and_then(|options| options.fault()) {
-            return Err(contradiction(&fault));
+            return Err(inconsistency_error(&fault));
         }
         // Only a payload's length can be invalid, so the payload need not be unpacked.
         let is_plain = kind == Kind::Payload && job.body.len() <= BODY_BYTES_MAX;
@@ -386,7 +386,7 @@ impl Restore {
         if !is_plain && let Some(fault) = fault() {
             return Err(wrong(&fault));
         }
-        fits(machine, &job).map_err(wrong)?;
+        check_consistent(machine, &job).map_err(wrong)?;
         if let Some(place) = unique_keys::held_until_end(&job).filter(|_| !job.status.is_final()) {
             let other = match job.constraints().has_released_key {
                 true => machine.uniques.released_by(&place),
@@ -410,57 +410,62 @@ impl Restore {
         Ok(())
     }
 
-    fn forgotten(&mut self, it: &ForgottenRecord) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_forgotten, it.id, "purged ids")?;
+    fn restore_purged_id(&mut self, it: &ForgottenRecord) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_purged, it.id, "purged ids")?;
         if machine.jobs.contains_key(&it.id) {
-            return Err(contradiction(&format!("job {} is both present and purged", it.id)));
+            return Err(inconsistency_error(&format!("job {} is both present and purged", it.id)));
         }
         let status = it.status.and_then(job::status_from_code).filter(|it| it.is_final());
         if status.is_some() != it.status.is_some() {
-            return Err(contradiction(&format!("job {} is purged but has not finished", it.id)));
+            return Err(inconsistency_error(&format!(
+                "job {} is purged but has not finished",
+                it.id
+            )));
         }
         let forgotten = Forgotten { content: it.content, expires_ms: it.expires_ms, status };
         machine.forgotten.keep(it.id, forgotten);
         Ok(())
     }
 
-    fn unique(&mut self, it: UniqueIn) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_unique_key(&mut self, it: UniqueIn) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let place = (it.queue, it.key);
-        rising(&mut self.last_unique, place.clone(), "unique keys by queue and text")?;
+        check_increasing(&mut self.last_unique, place.clone(), "unique keys by queue and text")?;
         if it.until.is_none() || machine.uniques.holder(&place, Millis(0)).is_some() {
-            return Err(contradiction("a timed unique key has no expiry, or is held twice"));
+            return Err(inconsistency_error("a timed unique key has no expiry, or is held twice"));
         }
         machine.uniques.lock(place, Lock { job: it.job, until: it.until });
         Ok(())
     }
 
-    fn due(&mut self, it: &DueRecord) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
-        rising(&mut self.last_due, it.order, "notifications")?;
+    fn restore_notification(&mut self, it: &DueRecord) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        check_increasing(&mut self.last_due, it.order, "notifications")?;
         let due = match it.status.map(job::status_from_code) {
             None => Due::Batch(it.job),
             Some(Some(status)) if status.is_final() => {
                 Due::Ended { job: it.job, status, below: it.below }
             }
-            Some(_) => return Err(contradiction("a notification refers to an unfinished job")),
+            Some(_) => {
+                return Err(inconsistency_error("a notification refers to an unfinished job"));
+            }
         };
-        if it.order >= machine.next_ending || it.below > machine.next_sequence {
-            return Err(contradiction("a notification refers to a future event"));
+        if it.order >= machine.next_finish_order || it.below > machine.next_sequence {
+            return Err(inconsistency_error("a notification refers to a future event"));
         }
-        machine.dependencies.note(it.order, due);
+        machine.dependencies.queue_notification(it.order, due);
         Ok(())
     }
 
-    fn tokens(&mut self, is_required: bool, group: Vec<Token>) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_tokens(&mut self, is_required: bool, group: Vec<Token>) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let mut tokens: BTreeMap<TokenId, Token> =
             machine.keys.iter().map(|token| (token.new.id, token.clone())).collect();
         for token in group {
-            rising(&mut self.last_token, token.new.id, "tokens by id")?;
+            check_increasing(&mut self.last_token, token.new.id, "tokens by id")?;
             if tokens.len() >= TOKENS_MAX || token.new.fault().is_some() {
-                return Err(contradiction(&format!("token {} is invalid", token.new.id)));
+                return Err(inconsistency_error(&format!("token {} is invalid", token.new.id)));
             }
             tokens.insert(token.new.id, token);
         }
@@ -468,15 +473,19 @@ impl Restore {
         Ok(())
     }
 
-    fn revocations(&mut self, is_complete: bool, ids: &[TokenId]) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_revocations(
+        &mut self,
+        is_complete: bool,
+        ids: &[TokenId],
+    ) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let keys = &machine.keys;
         if machine.level < Level::ACCESS
             || *keys.revocations() != Revocations::default()
             || ids.len() > 2 * REVOKED_MAX
             || ids.iter().any(|id| keys.get(id).is_some())
         {
-            return Err(contradiction("the list of revocations is invalid"));
+            return Err(inconsistency_error("the list of revocations is invalid"));
         }
         let tokens = keys.iter().map(|token| (token.new.id, token.clone())).collect();
         let revocations = Revocations { ids: ids.iter().copied().collect(), is_complete };
@@ -484,67 +493,67 @@ impl Restore {
         Ok(())
     }
 
-    fn stopping(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_stopping(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let id = attempt.job;
         if machine.level < Level::ORDERING
             || machine.stopping.get(id).is_some()
             || machine.jobs.get(&id).is_some_and(|job| job.status == Status::Running)
-            || !fence_is_past(machine, attempt.fence)
+            || !is_issued_fence(machine, attempt.fence)
         {
-            return Err(contradiction(&format!("job {id} has an invalid stopping attempt")));
+            return Err(inconsistency_error(&format!("job {id} has an invalid stopping attempt")));
         }
         machine.add_stopping(attempt);
         Ok(())
     }
 
-    fn draining(&mut self, id: &WorkerId) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_draining(&mut self, id: &WorkerId) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let is_live = machine.registry.get(id).is_some_and(|it| it.state == WorkerState::Live);
         if machine.level < Level::ORDERING || !is_live {
-            return Err(contradiction(&format!("worker {id} is draining but is not live")));
+            return Err(inconsistency_error(&format!("worker {id} is draining but is not live")));
         }
         machine.draining.set(id, true);
         Ok(())
     }
 
     /// Restores one of the records in [`crate::queue::snapshot::groups`].
-    fn groups(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_groups(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         if machine.level < Level::GROUPS {
-            return Err(contradiction("groups and turns need a higher feature level"));
+            return Err(inconsistency_error("groups and turns need a higher feature level"));
         }
         match code {
             GROUPS => {
-                let List::<GroupRecord>(groups) = argument(record)?;
+                let List::<GroupRecord>(groups) = decode(record)?;
                 if !groups.iter().all(|group| group.state.is_valid()) {
-                    return Err(contradiction("a group has invalid rules"));
+                    return Err(inconsistency_error("a group has invalid rules"));
                 }
                 groups.iter().for_each(|group| machine.restore_group(group));
             }
             SWEEPS => {
-                let List::<(QueueName, Option<GroupName>)>(sweeps) = argument(record)?;
+                let List::<(QueueName, Option<GroupName>)>(sweeps) = decode(record)?;
                 sweeps
                     .into_iter()
                     .for_each(|(queue, last)| machine.indexes.set_sweep(&queue, last));
             }
-            STARTS => match argument(record)? {
+            STARTS => match decode(record)? {
                 starts @ ..=COUNTER_MAX => machine.indexes.restore_starts(starts),
-                _ => return Err(contradiction("a counter is out of bounds")),
+                _ => return Err(inconsistency_error("a counter is out of bounds")),
             },
             _ => {
-                let List::<TurnRecord>(turns) = argument(record)?;
+                let List::<TurnRecord>(turns) = decode(record)?;
                 turns.into_iter().for_each(|turn| machine.restore_turn(turn));
             }
         }
         Ok(())
     }
 
-    fn bulk_operations(&mut self, record: &[u8]) -> Result<(), ImageError> {
-        let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+    fn restore_bulk_operations(&mut self, record: &[u8]) -> Result<(), ImageError> {
+        let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
         let is_valid = machine.level >= Level::RESILIENCE
             && records.into_iter().all(|(id, record)| machine.bulk.restore(id, record));
-        if is_valid { Ok(()) } else { Err(contradiction("a bulk operation is invalid")) }
+        if is_valid { Ok(()) } else { Err(inconsistency_error("a bulk operation is invalid")) }
     }
 
     /// Checks that no job would wait forever.
@@ -559,26 +568,28 @@ impl Restore {
             if !machine.can_be_awaited(id, place)
                 && due.get(&id).is_none_or(|below| *below <= place)
             {
-                return Err(contradiction(&format!("job {waiting} would wait forever")));
+                return Err(inconsistency_error(&format!("job {waiting} would wait forever")));
             }
         }
         for (callback, place, open) in &self.callbacks {
             let members = self.members.get(callback).map_or(&[][..], Vec::as_slice);
             if members.iter().filter(|member| *member > place).count() as u64 != *open {
-                return Err(contradiction(&format!("batch {callback} has a wrong job count")));
+                return Err(inconsistency_error(&format!(
+                    "batch {callback} has a wrong job count"
+                )));
             }
         }
         Ok(())
     }
 
-    fn trailer(&mut self, trailer: &Trailer) -> Result<(), ImageError> {
-        let machine = machine(&mut self.machine)?;
+    fn restore_trailer(&mut self, trailer: &Trailer) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
         let restored = (machine.jobs.len() as u64, machine.registry.len(), machine.forgotten.len());
         if restored != (trailer.jobs, trailer.workers, trailer.forgotten) {
-            return Err(contradiction("the record counts do not match the trailer"));
+            return Err(inconsistency_error("the record counts do not match the trailer"));
         }
         if machine.crons.len() as u64 != trailer.crons {
-            return Err(contradiction("the cron count does not match the trailer"));
+            return Err(inconsistency_error("the cron count does not match the trailer"));
         }
         if let Some(machine) = &self.machine {
             self.check_waits(machine)?;
@@ -590,18 +601,22 @@ impl Restore {
 }
 
 /// Decodes the argument of a record whose code is already known.
-fn argument<'de, T: Deserialize<'de>>(record: &'de [u8]) -> Result<T, ImageError> {
+fn decode<'de, T: Deserialize<'de>>(record: &'de [u8]) -> Result<T, ImageError> {
     let (_, argument): (u8, T) =
         codec::decode_value(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
     Ok(argument)
 }
 
-fn machine(machine: &mut Option<Machine>) -> Result<&mut Machine, ImageError> {
+fn machine_mut(machine: &mut Option<Machine>) -> Result<&mut Machine, ImageError> {
     machine.as_mut().ok_or(ImageError::Order("the header must come first"))
 }
 
 /// Checks that keys increase strictly, which also rules out duplicates.
-fn rising<K: Ord>(last: &mut Option<K>, key: K, what: &'static str) -> Result<(), ImageError> {
+fn check_increasing<K: Ord>(
+    last: &mut Option<K>,
+    key: K,
+    what: &'static str,
+) -> Result<(), ImageError> {
     if last.as_ref().is_some_and(|last| *last >= key) {
         return Err(ImageError::Order(what));
     }

@@ -16,7 +16,7 @@ use crate::queue::snapshot::image::{
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, Level, WorkerId};
 
 /// Checks that a job is consistent with the state restored so far.
-pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'static str> {
+pub(in crate::queue) fn check_consistent(machine: &Machine, job: &Job) -> Result<(), &'static str> {
     if job.attempt == 0 || job.attempts_used() == 0 {
         return Err("no attempt");
     }
@@ -40,7 +40,7 @@ pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'stati
         return Err("a result that does not match its status");
     }
     if let Some(ending) = &job.ending
-        && (ending.order >= machine.next_ending
+        && (ending.order >= machine.next_finish_order
             || machine.indexes.finished().contains_key(&ending.order)
             || machine.indexes.dead().contains_key(&ending.order))
     {
@@ -66,16 +66,20 @@ pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'stati
 
 /// Decodes parts of a job, interning worker names.
 pub(super) trait SharedNames {
-    fn name(&mut self, machine: &Machine, name: &str) -> Result<WorkerId, ImageError>;
+    fn intern_name(&mut self, machine: &Machine, name: &str) -> Result<WorkerId, ImageError>;
 
-    fn run(&mut self, machine: &Machine, it: &RunRecord<'_>) -> Result<Run, ImageError>;
+    fn decode_run(&mut self, machine: &Machine, it: &RunRecord<'_>) -> Result<Run, ImageError>;
 
-    fn extra(&mut self, machine: &Machine, it: &ExtraRecord<'_>) -> Result<Extra, ImageError>;
+    fn decode_extra(
+        &mut self,
+        machine: &Machine,
+        it: &ExtraRecord<'_>,
+    ) -> Result<Extra, ImageError>;
 }
 
 impl SharedNames for BTreeSet<WorkerId> {
-    fn name(&mut self, machine: &Machine, name: &str) -> Result<WorkerId, ImageError> {
-        let name = WorkerId::new(name).map_err(|error| contradiction(&error.to_string()))?;
+    fn intern_name(&mut self, machine: &Machine, name: &str) -> Result<WorkerId, ImageError> {
+        let name = WorkerId::new(name).map_err(|error| inconsistency_error(&error.to_string()))?;
         Ok(match machine.registry.get(&name) {
             Some(worker) => worker.id.clone(),
             None => {
@@ -85,10 +89,14 @@ impl SharedNames for BTreeSet<WorkerId> {
         })
     }
 
-    fn extra(&mut self, machine: &Machine, it: &ExtraRecord<'_>) -> Result<Extra, ImageError> {
+    fn decode_extra(
+        &mut self,
+        machine: &Machine,
+        it: &ExtraRecord<'_>,
+    ) -> Result<Extra, ImageError> {
         let is_long = |past: &PastRecord<'_>| past.error.len() > PAST_ERROR_BYTES_MAX;
         if it.past.len() > PAST_MAX || it.past.iter().any(is_long) {
-            return Err(contradiction("a job's past attempts are too many or too long"));
+            return Err(inconsistency_error("a job's past attempts are too many or too long"));
         }
         let progress = it.progress.map(|(percent, note, at_ms)| Progress {
             percent,
@@ -97,12 +105,12 @@ impl SharedNames for BTreeSet<WorkerId> {
         });
         let is_far = |it: &Progress| it.percent > PERCENT_MAX || it.note.len() > NOTE_BYTES_MAX;
         if it.put_off > RETRIES_MAX || progress.as_ref().is_some_and(is_far) {
-            return Err(contradiction("a job's progress or retry count is out of bounds"));
+            return Err(inconsistency_error("a job's progress or retry count is out of bounds"));
         }
         let past = it.past.iter().map(|past| {
             Ok(Past {
                 attempt: past.attempt,
-                worker: past.worker.map(|name| self.name(machine, name)).transpose()?,
+                worker: past.worker.map(|name| self.intern_name(machine, name)).transpose()?,
                 fence: past.fence,
                 started_ms: past.started_ms,
                 ended_ms: past.ended_ms,
@@ -131,18 +139,18 @@ impl SharedNames for BTreeSet<WorkerId> {
             submitted: it.submitted.clone(),
         };
         if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT {
-            return Err(contradiction("a job's record needs a higher feature level"));
+            return Err(inconsistency_error("a job's record needs a higher feature level"));
         }
         let usage_max = if machine.level < Level::RESILIENCE { 0 } else { PAST_MAX + 1 };
         if extra.usage.len() > usage_max {
-            return Err(contradiction("a job has too many records of usage"));
+            return Err(inconsistency_error("a job has too many records of usage"));
         }
         let is_unfit = |it: Constraints| {
             let level = if it.line.is_shared { Level::PLACEMENT } else { Level::ORDERING };
             it == Constraints::default() || machine.level < level
         };
         if it.constraints.flatten().is_some_and(is_unfit) {
-            return Err(contradiction(
+            return Err(inconsistency_error(
                 "a job's constraints are empty, or need a higher feature level",
             ));
         }
@@ -150,21 +158,21 @@ impl SharedNames for BTreeSet<WorkerId> {
             .members
             .is_some_and(|it| it.open | it.completed | it.failed | it.cancelled > COUNTER_MAX)
         {
-            return Err(contradiction("a batch's job count is out of bounds"));
+            return Err(inconsistency_error("a batch's job count is out of bounds"));
         }
         if extra.is_empty() {
-            return Err(contradiction("a job has an empty record of extra fields"));
+            return Err(inconsistency_error("a job has an empty record of extra fields"));
         }
         Ok(extra)
     }
 
-    fn run(&mut self, machine: &Machine, it: &RunRecord<'_>) -> Result<Run, ImageError> {
-        let worker = self.name(machine, it.worker)?;
-        if !fence_is_past(machine, it.fence) {
-            return Err(contradiction("a job has a fence that was never issued"));
+    fn decode_run(&mut self, machine: &Machine, it: &RunRecord<'_>) -> Result<Run, ImageError> {
+        let worker = self.intern_name(machine, it.worker)?;
+        if !is_issued_fence(machine, it.fence) {
+            return Err(inconsistency_error("a job has a fence that was never issued"));
         }
         if !it.chosen.is_possible() {
-            return Err(contradiction("a worker was chosen without a free slot"));
+            return Err(inconsistency_error("a worker was chosen without a free slot"));
         }
         Ok(Run {
             worker,
@@ -176,15 +184,15 @@ impl SharedNames for BTreeSet<WorkerId> {
     }
 }
 
-pub(super) fn ending_in(it: &EndingRecord<'_>) -> Result<Ending, ImageError> {
+pub(super) fn decode_ending(it: &EndingRecord<'_>) -> Result<Ending, ImageError> {
     let error_bytes = it.error.map_or(0, str::len);
     if it.output.len() > OUTPUT_BYTES_MAX || error_bytes > ERROR_BYTES_MAX {
-        return Err(contradiction("a job's output or error is too long"));
+        return Err(inconsistency_error("a job's output or error is too long"));
     }
     if !it.layout.fits(it.output.len()) {
-        return Err(contradiction("a job's output layout does not fit its output"));
+        return Err(inconsistency_error("a job's output layout does not fit its output"));
     }
-    let (printed, layout_bytes) = job::printed(it.output, &it.layout);
+    let (printed, layout_bytes) = job::pack_output(it.output, &it.layout);
     Ok(Ending {
         order: it.order,
         finished_ms: it.finished_ms,
@@ -198,11 +206,11 @@ pub(super) fn ending_in(it: &EndingRecord<'_>) -> Result<Ending, ImageError> {
     })
 }
 
-pub(super) fn contradiction(what: &str) -> ImageError {
+pub(super) fn inconsistency_error(what: &str) -> ImageError {
     ImageError::Contradiction(what.into())
 }
 
 /// Returns whether an applied entry could have issued this fence.
-pub(super) fn fence_is_past(machine: &Machine, fence: Fence) -> bool {
+pub(super) fn is_issued_fence(machine: &Machine, fence: Fence) -> bool {
     fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= machine.applied.0
 }

@@ -14,8 +14,8 @@ use crate::queue::job::Job;
 use crate::queue::kept_output::{KeptOutput, StoredPart};
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{InRecord, Placed, offset_in};
-use crate::queue::snapshot::image::{GROUP_BYTES, ImageError, OUTPUTS, Part, record};
-use crate::queue::snapshot::restore_job::contradiction;
+use crate::queue::snapshot::image::{GROUP_BYTES, ImageError, OUTPUTS, Part, encode_record};
+use crate::queue::snapshot::restore_job::inconsistency_error;
 use crate::types::{JobId, Level};
 
 #[derive(Serialize, Deserialize)]
@@ -39,10 +39,10 @@ impl Machine {
             while bytes < GROUP_BYTES as u64
                 && let Some((job, output)) = outputs.next()
             {
-                bytes += output.weight();
+                bytes += output.accounted_bytes();
                 group.push((job, output));
             }
-            (!group.is_empty()).then(|| outputs_out(&group))
+            (!group.is_empty()).then(|| encode_outputs(&group))
         })
     }
 
@@ -62,10 +62,10 @@ impl Machine {
             && it.layout.as_bytes().len() <= LAYOUT_BYTES_MAX
             && it.layout.fits(len);
         if !is_valid {
-            return Err(contradiction(&format!("job {} has an invalid kept output", it.job)));
+            return Err(inconsistency_error(&format!("job {} has an invalid kept output", it.job)));
         }
-        let output = Arc::new(KeptOutput::in_file(it.output, &it.layout, it.is_cut, file));
-        self.change(it.job, |job| job.with_extra(|extra| extra.output = Some(output)));
+        let output = Arc::new(KeptOutput::from_file(it.output, &it.layout, it.is_cut, file));
+        self.change_job(it.job, |job| job.with_extra(|extra| extra.output = Some(output)));
         self.indexes.take_touched();
         Ok(())
     }
@@ -78,7 +78,9 @@ impl Machine {
                 && (reader != id || may_be_spare)
         };
         if self.level < Level::RESULTS || !self.jobs.get(&id).is_some_and(may_be_retained) {
-            return Err(contradiction(&format!("job {id} cannot be retained for job {reader}")));
+            return Err(inconsistency_error(&format!(
+                "job {id} cannot be retained for job {reader}"
+            )));
         }
         self.set_retained_for(id, Some(reader));
         self.indexes.take_touched();
@@ -87,7 +89,7 @@ impl Machine {
 }
 
 /// Encodes a group of outputs, and locates the large ones in the record.
-fn outputs_out(group: &[(&Job, &KeptOutput)]) -> Result<Part, JobId> {
+fn encode_outputs(group: &[(&Job, &KeptOutput)]) -> Result<Part, JobId> {
     let read = group.iter().map(|(job, output)| output.read().ok_or(job.id));
     let read: Vec<_> = read.collect::<Result<_, _>>()?;
     let records = group.iter().zip(&read).map(|((job, kept), output)| OutputRecord {
@@ -96,11 +98,11 @@ fn outputs_out(group: &[(&Job, &KeptOutput)]) -> Result<Part, JobId> {
         layout: kept.layout.clone(),
         is_cut: kept.is_cut,
     });
-    let record = record(OUTPUTS, &records.collect::<Vec<_>>());
+    let record = encode_record(OUTPUTS, &records.collect::<Vec<_>>());
     let (_, List(written)): (u8, List<OutputRecord<'_>>) =
         codec::decode_value(&record).expect("a newly encoded record is valid");
     let bodies = group.iter().zip(written).filter_map(|((job, _), written)| {
-        let body = Arc::clone(job.stored(StoredPart::Output)?);
+        let body = Arc::clone(job.stored_part(StoredPart::Output)?);
         let at = offset_in(&record, written.output).expect("a decoded output borrows its record");
         Some(InRecord { at, body })
     });

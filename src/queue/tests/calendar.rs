@@ -19,7 +19,7 @@ fn set_offset(rig: &mut Rig, offset_ms: i64) {
 }
 
 fn with_job(options: Options) -> Rig {
-    let mut rig = Rig { now: START, step_ms: 0, ..Rig::restoring(Level::RESILIENCE) };
+    let mut rig = Rig { now: START, step_ms: 0, ..Rig::with_round_trips(Level::RESILIENCE) };
     rig.apply(Command::SetLimits(Limits { finished_age_ms_max: HOUR, ..Limits::default() }));
     rig.submit(command_with(1, options));
     rig
@@ -33,9 +33,9 @@ fn with_finished_job() -> Rig {
 
 /// Checks that the job has the property after exactly this time, and not before.
 #[track_caller]
-fn takes(rig: &mut Rig, ms: u64, property: fn(Option<&Job>) -> bool) {
+fn assert_after_exactly(rig: &mut Rig, ms: u64, property: fn(Option<&Job>) -> bool) {
     for (after_ms, expected) in [(ms - 1, false), (1, true)] {
-        rig.pass(after_ms);
+        rig.advance_clock(after_ms);
         assert_eq!(property(rig.machine.job(id(1)).map(|job| &**job)), expected);
     }
 }
@@ -56,8 +56,8 @@ fn delay_and_ttl_keep_their_length() {
         set_offset(&mut rig, offset_ms);
         let shown = rig.view(1).held_ms;
         assert_eq!(shown, Some(Millis((START + HOUR).strict_add_signed(offset_ms))));
-        takes(&mut rig, HOUR, is_ready);
-        takes(&mut rig, 5000, has_failed);
+        assert_after_exactly(&mut rig, HOUR, is_ready);
+        assert_after_exactly(&mut rig, 5000, has_failed);
     }
 }
 
@@ -69,8 +69,8 @@ fn date_follows_the_wall_clock_and_starts_the_ttl() {
         set_offset(&mut rig, offset_ms);
         assert_eq!(rig.view(1).held_ms, at_ms);
         assert_eq!(rig.machine.next_wake_ms(), Some(Millis(START + wait_ms)));
-        takes(&mut rig, wait_ms, is_ready);
-        takes(&mut rig, 5000, has_failed);
+        assert_after_exactly(&mut rig, wait_ms, is_ready);
+        assert_after_exactly(&mut rig, 5000, has_failed);
     }
 }
 
@@ -79,16 +79,16 @@ fn entry_that_sets_the_time_back_releases_no_date() {
     let mut rig = with_job(Options { at_ms: Some(Millis(START + HOUR)), ..Options::default() });
     let back = ClockChange::Offset(-YEAR.cast_signed());
     rig.apply_after(YEAR, Command::ChangeClock(back));
-    takes(&mut rig, HOUR, is_ready);
+    assert_after_exactly(&mut rig, HOUR, is_ready);
 }
 
 #[test]
 fn step_forward_and_back_purges_nothing() {
     let mut rig = with_finished_job();
     set_offset(&mut rig, YEAR.cast_signed());
-    rig.pass(1000);
+    rig.advance_clock(1000);
     set_offset(&mut rig, 0);
-    takes(&mut rig, HOUR - 999, |job| job.is_none());
+    assert_after_exactly(&mut rig, HOUR - 999, |job| job.is_none());
 }
 
 #[test]
@@ -97,16 +97,16 @@ fn job_that_finished_while_time_was_ahead_is_not_kept_for_longer() {
     set_offset(&mut rig, YEAR.cast_signed());
     rig.cancel(1);
     set_offset(&mut rig, 0);
-    takes(&mut rig, HOUR + 1, |job| job.is_none());
+    assert_after_exactly(&mut rig, HOUR + 1, |job| job.is_none());
 }
 
 #[test]
 fn boot_with_a_wrong_clock_purges_nothing_if_it_is_corrected_in_time() {
     let mut rig = with_finished_job();
     rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(5000)));
-    takes(&mut rig.clone(), 5001, |job| job.is_none());
+    assert_after_exactly(&mut rig.clone(), 5001, |job| job.is_none());
     set_offset(&mut rig, -YEAR.cast_signed());
-    takes(&mut rig, HOUR + 1, |job| job.is_none());
+    assert_after_exactly(&mut rig, HOUR + 1, |job| job.is_none());
 }
 
 #[test]
@@ -115,6 +115,6 @@ fn limit_on_the_count_applies_while_ages_are_ignored() {
     rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(HOUR)));
     let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));
     rig.apply(Command::ChangeQueue(QueueName::default(), rule));
-    rig.pass(1000);
+    rig.advance_clock(1000);
     assert!(rig.machine.job(id(1)).is_none());
 }

@@ -19,7 +19,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Creates the cron `c`, which has a failure command.
 fn rig(level: Level, options: Options) -> Rig {
-    let mut rig = Rig::at(level);
+    let mut rig = Rig::at_level(level);
     rig.register_commands("w", 8);
     let on_failure = Some(Arc::new("./notify".into()));
     let options = Options::shared(Options { on_failure, ..options });
@@ -27,16 +27,16 @@ fn rig(level: Level, options: Options) -> Rig {
     rig
 }
 
-fn expiring() -> Options {
+fn expiring_options() -> Options {
     Options { ttl_ms: Some(1_000), ..Options::default() }
 }
 
-fn unique() -> Options {
+fn unique_options() -> Options {
     Options { unique: UniqueKey::new("k").ok(), ..Options::default() }
 }
 
 /// Fires the next slot, and checks that a snapshot keeps the result.
-fn slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
+fn fire_next_slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
     let at = view(rig, "c").next_ms.unwrap().0;
     rig.now = at;
     let fired = fire(rig, "c", at, at + next_in_ms);
@@ -44,12 +44,12 @@ fn slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
     if let Fired::Submitted(job) = fired { Some(job) } else { None }
 }
 
-fn starts(rig: &mut Rig, job: JobId) -> bool {
+fn try_start(rig: &mut Rig, job: JobId) -> bool {
     rig.assign(vec![Pair { job, ..pair(0, "w", 1) }]) == 1
 }
 
 fn run(rig: &mut Rig, job: JobId, completed: bool) {
-    assert!(starts(rig, job));
+    assert!(try_start(rig, job));
     let fence = rig.machine.job(job).unwrap().fence().unwrap();
     rig.report(StatusUpdate { job, fence, verdict: verdict(completed) });
 }
@@ -66,14 +66,14 @@ fn failure_command_escapes_the_ttl_and_the_queues_rules_from_level_8() {
     let rate = QueueChange::Rate(Some(Rate { count: 1, per_ms: HOUR_MS }));
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for rule in [QueueChange::Limit(Some(1)), rate, QueueChange::Drain] {
-            let mut rig = rig(level, expiring());
-            let hung = slot(&mut rig, 500).unwrap();
-            slot(&mut rig, 10_000);
+            let mut rig = rig(level, expiring_options());
+            let hung = fire_next_slot(&mut rig, 500).unwrap();
+            fire_next_slot(&mut rig, 10_000);
             rig.apply(Command::ChangeQueue(queue("ticks"), rule));
-            assert!(starts(&mut rig, hung));
-            rig.pass(2_000);
-            rig.pass(2_000);
-            let has_run = failure_commands(&rig).pop().is_some_and(|it| starts(&mut rig, it.id));
+            assert!(try_start(&mut rig, hung));
+            rig.advance_clock(2_000);
+            rig.advance_clock(2_000);
+            let has_run = failure_commands(&rig).pop().is_some_and(|it| try_start(&mut rig, it.id));
             assert_eq!(has_run, level == Level::RESILIENCE, "{rule:?}");
         }
     }
@@ -81,17 +81,17 @@ fn failure_command_escapes_the_ttl_and_the_queues_rules_from_level_8() {
 
 #[test]
 fn pause_delays_failure_commands_and_late_ones_expire() {
-    let mut rig = rig(Level::RESILIENCE, expiring());
+    let mut rig = rig(Level::RESILIENCE, expiring_options());
     rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Pause));
     for _ in 0..3 {
-        slot(&mut rig, HOUR_MS / 2);
-        rig.pass(2_000);
-        rig.pass(2_000);
+        fire_next_slot(&mut rig, HOUR_MS / 2);
+        rig.advance_clock(2_000);
+        rig.advance_clock(2_000);
     }
     let commands = failure_commands(&rig);
     let statuses: Vec<_> = commands.iter().map(|it| it.status).collect();
     assert_eq!(statuses, [Status::Pending, Status::Pending, Status::Failed]);
-    assert!(!starts(&mut rig, commands[0].id));
+    assert!(!try_start(&mut rig, commands[0].id));
     assert_eq!(view(&rig, "c").on_failure_outcome().unwrap().failures, 1);
 }
 
@@ -99,12 +99,12 @@ fn pause_delays_failure_commands_and_late_ones_expire() {
 fn failed_command_is_reported_until_it_succeeds() {
     let mut rig = rig(Level::RESILIENCE, Options::default());
     for completed in [false, true] {
-        let job = slot(&mut rig, 10_000).unwrap();
+        let job = fire_next_slot(&mut rig, 10_000).unwrap();
         run(&mut rig, job, completed);
     }
     let command = failure_commands(&rig)[0].id;
     run(&mut rig, command, false);
-    slot(&mut rig, 10_000);
+    fire_next_slot(&mut rig, 10_000);
     let note = |rig: &Rig| view(rig, "c").note(|at| at.to_string());
     assert_eq!(note(&rig), "last job completed; on-failure command failed with exit code 1");
     rig.apply(Command::RetryJob(vec![command]));
@@ -115,15 +115,15 @@ fn failed_command_is_reported_until_it_succeeds() {
 #[test]
 fn third_refused_slot_reports_a_stall_once_from_level_8() {
     for (level, reports) in [(Level::GROUPS, 0), (Level::RESILIENCE, 1)] {
-        let mut rig = rig(level, unique());
+        let mut rig = rig(level, unique_options());
         for earlier in [0, reports] {
-            let hung = slot(&mut rig, 10_000).unwrap();
+            let hung = fire_next_slot(&mut rig, 10_000).unwrap();
             // The first job takes 40 s, so the second may take 80 s after its slot.
             for _ in 0..5 * earlier {
-                assert_eq!(slot(&mut rig, 10_000), None);
+                assert_eq!(fire_next_slot(&mut rig, 10_000), None);
             }
             for expected in [0, 0, reports, reports] {
-                assert_eq!(slot(&mut rig, 10_000), None);
+                assert_eq!(fire_next_slot(&mut rig, 10_000), None);
                 assert_eq!(failure_commands(&rig).len(), earlier + expected);
                 assert_eq!(view(&rig, "c").stalled_since_ms().is_some(), expected == 1);
             }
@@ -137,13 +137,13 @@ fn third_refused_slot_reports_a_stall_once_from_level_8() {
 fn cron_stalls_after_an_hour_plus_its_delay_unless_paused() {
     let delayed = Options { delay_ms: Some(5_000), ..Options::default() };
     for (options, limit_ms) in
-        [(Options::default(), HOUR_MS), (unique(), HOUR_MS), (delayed, HOUR_MS + 5_000)]
+        [(Options::default(), HOUR_MS), (unique_options(), HOUR_MS), (delayed, HOUR_MS + 5_000)]
     {
         let mut rig = rig(Level::RESILIENCE, options);
-        slot(&mut rig, limit_ms - 1);
-        slot(&mut rig, 1);
+        fire_next_slot(&mut rig, limit_ms - 1);
+        fire_next_slot(&mut rig, 1);
         assert_eq!(view(&rig, "c").stalled_since_ms(), None);
-        slot(&mut rig, 1);
+        fire_next_slot(&mut rig, 1);
         assert_eq!(view(&rig, "c").stalled_since_ms(), Some(Millis(10_000)));
         assert_eq!(failure_commands(&rig).len(), 1);
         change(&mut rig, "c", CronChange::Pause, None);
@@ -153,20 +153,21 @@ fn cron_stalls_after_an_hour_plus_its_delay_unless_paused() {
 
 #[test]
 fn key_of_a_completed_job_causes_no_stall() {
-    let mut rig = rig(Level::RESILIENCE, Options { unique_for_ms: Some(9 * HOUR_MS), ..unique() });
-    let job = slot(&mut rig, HOUR_MS).unwrap();
+    let mut rig =
+        rig(Level::RESILIENCE, Options { unique_for_ms: Some(9 * HOUR_MS), ..unique_options() });
+    let job = fire_next_slot(&mut rig, HOUR_MS).unwrap();
     run(&mut rig, job, true);
-    assert!((0..4).all(|_| slot(&mut rig, HOUR_MS).is_none()));
+    assert!((0..4).all(|_| fire_next_slot(&mut rig, HOUR_MS).is_none()));
     assert_eq!(view(&rig, "c").stalled_since_ms(), None);
 }
 
 #[test]
 fn last_success_survives_an_upgrade_and_a_failure() {
     let mut rig = rig(Level::GROUPS, Options::default());
-    let job = slot(&mut rig, 10_000).unwrap();
+    let job = fire_next_slot(&mut rig, 10_000).unwrap();
     run(&mut rig, job, true);
-    rig.raise(Level::RESILIENCE);
-    let job = slot(&mut rig, 10_000).unwrap();
+    rig.raise_level(Level::RESILIENCE);
+    let job = fire_next_slot(&mut rig, 10_000).unwrap();
     run(&mut rig, job, false);
     assert_eq!(view(&rig, "c").last_success_ms(), Some(Millis(10_000)));
 }

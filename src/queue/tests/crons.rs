@@ -327,7 +327,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
     let replaced = |next: Option<u64>| {
         Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
     };
-    let mut rig = Rig::at(Level::CORRECTIONS);
+    let mut rig = Rig::at_level(Level::CORRECTIONS);
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     assert_eq!(replace(&mut rig, every("10s"), 12_000), replaced(Some(11_000)), "the same beat");
     rig.now = 11_000;
@@ -363,7 +363,7 @@ fn lost_slots_stay_in_the_note_from_their_level_on() {
         (Level::COMMANDS, "missed 1"),
         (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),
     ] {
-        let mut rig = Rig::at(level);
+        let mut rig = Rig::at_level(level);
         add(&mut rig, cron("c", Missed::Skip), 11_000);
         rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Drain));
         rig.now = 11_000;

@@ -56,8 +56,8 @@ pub(crate) enum Op {
     Change(u8, QueueChange),
     Retry(Vec<u64>),
     Purge(Vec<u64>),
-    Decide(usize, Intake),
-    Say(u64, u64, u8),
+    SetIntake(usize, Intake),
+    ReportProgress(u64, u64, u8),
     AddCron(u8, u8),
     ChangeCron(u8, CronChange),
     FireCron(u64),
@@ -134,9 +134,9 @@ pub(crate) fn op() -> impl Strategy<Value = Op> {
         1 => prop::collection::vec(job(), 0..3).prop_map(Op::Retry),
         1 => prop::collection::vec(job(), 0..3).prop_map(Op::Purge),
         2 => (who(), 0u8..6).prop_map(|(worker, intake)| {
-            Op::Decide(worker, Intake::from_code(intake).unwrap_or(Intake::Open))
+            Op::SetIntake(worker, Intake::from_code(intake).unwrap_or(Intake::Open))
         }),
-        2 => (job(), 0u64..4, 0u8..120).prop_map(|(job, stale, percent)| Op::Say(job, stale, percent)),
+        2 => (job(), 0u64..4, 0u8..120).prop_map(|(job, stale, percent)| Op::ReportProgress(job, stale, percent)),
         1 => (0u8..2, 0u8..4).prop_map(|(which, shape)| Op::AddCron(which, shape)),
         1 => (0u8..3, cron_change()).prop_map(|(which, change)| Op::ChangeCron(which, change)),
         2 => (0u64..4).prop_map(Op::FireCron),
@@ -177,7 +177,7 @@ fn new_cron(which: u8, shape: u8) -> NewCron {
 }
 
 /// Fires due slots, and occasionally slots that are not due.
-fn fires(machine: &Machine, ahead: u64) -> Vec<CronFire> {
+fn cron_fires(machine: &Machine, ahead: u64) -> Vec<CronFire> {
     let now = Millis(machine.now().0 + ahead / 3 * 700);
     let due = machine.crons().due(now).map(|(slot_ms, cron)| CronFire {
         name: cron.new.name.clone(),
@@ -205,8 +205,8 @@ pub(crate) fn new_job(number: u64, shape: u8) -> NewJob {
             7 | 8 if number.is_multiple_of(3) => Options { replace: true, ..options(asks) },
             0..9 => options(asks),
             // The first few are the callbacks of batches.
-            _ if number < 4 => tied(number, 11),
-            _ => tied(number, asks),
+            _ if number < 4 => dependency_options(number, 11),
+            _ => dependency_options(number, asks),
         }),
     }
 }
@@ -221,7 +221,7 @@ fn in_group(job: NewJob, group: u8) -> NewJob {
 }
 
 /// A job depends on the jobs with half and a third of its number.
-fn tied(number: u64, asks: u8) -> Options {
+fn dependency_options(number: u64, asks: u8) -> Options {
     let none = Options::default();
     let (half, third) = (id(number / 2), id(number / 3));
     match asks {
@@ -266,7 +266,7 @@ fn options(asks: u8) -> Options {
     }
 }
 
-fn start_of(machine: &Machine, worker: &WorkerId) -> Incarnation {
+fn incarnation_of(machine: &Machine, worker: &WorkerId) -> Incarnation {
     machine.worker(worker).map_or(Incarnation(0), |it| it.incarnation)
 }
 
@@ -274,7 +274,7 @@ fn fence_of(machine: &Machine, job: JobId) -> Fence {
     machine.job(job).and_then(|job| job.fence()).unwrap_or_default()
 }
 
-fn served(which: u8) -> Serves {
+fn serves_for(which: u8) -> Serves {
     match which {
         0..4 => Serves::Commands,
         4 => Serves::Payloads(vec![queue("p")]),
@@ -298,7 +298,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
                 .iter()
                 .map(|(number, which)| Pair {
                     job: id(*number),
-                    incarnation: start_of(machine, &name(*which)),
+                    incarnation: incarnation_of(machine, &name(*which)),
                     worker: name(*which),
                 })
                 .collect(),
@@ -311,7 +311,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
                 worker: name(*worker),
                 incarnation: Incarnation(*start),
                 slots: *slots,
-                serves: served(*serves),
+                serves: serves_for(*serves),
                 tags: options([0, 2, 5][(*slots % 3) as usize]).tags,
                 gave_up: gave_up.map(Incarnation),
             })
@@ -333,12 +333,12 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         Op::Cancel(numbers) => Command::CancelJob(numbers.iter().copied().map(id).collect()),
         Op::Release { worker, jobs, leaving } => Command::ReleaseJob(Release {
             worker: name(*worker),
-            incarnation: start_of(machine, &name(*worker)),
+            incarnation: incarnation_of(machine, &name(*worker)),
             jobs: jobs.iter().map(|it| (id(*it), fence_of(machine, id(*it)))).collect(),
             leaving: *leaving,
         }),
         Op::Lose { worker, start } => {
-            let start = start.map_or(start_of(machine, &name(*worker)), Incarnation);
+            let start = start.map_or(incarnation_of(machine, &name(*worker)), Incarnation);
             Command::WorkerLost(vec![(name(*worker), start)])
         }
         Op::Limits(limits) => Command::SetLimits(*limits),
@@ -348,8 +348,8 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         }
         Op::Retry(numbers) => Command::RetryJob(numbers.iter().copied().map(id).collect()),
         Op::Purge(numbers) => Command::PurgeJob(numbers.iter().copied().map(id).collect()),
-        Op::Decide(worker, intake) => Command::ChangeWorker(name(*worker), *intake),
-        Op::Say(number, stale, percent) => Command::ReportProgress(ProgressReport {
+        Op::SetIntake(worker, intake) => Command::ChangeWorker(name(*worker), *intake),
+        Op::ReportProgress(number, stale, percent) => Command::ReportProgress(ProgressReport {
             job: id(*number),
             fence: Fence(fence_of(machine, id(*number)).0.saturating_sub(stale / 3)),
             percent: *percent,
@@ -369,7 +369,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
             Command::ChangeCron(cron_name(*which), *change, next_ms)
         }
         Op::Close(number) => Command::CloseBatch(id(*number)),
-        Op::FireCron(ahead) => Command::FireCron(fires(machine, *ahead)),
+        Op::FireCron(ahead) => Command::FireCron(cron_fires(machine, *ahead)),
         Op::SubmitToGroup(jobs) => Command::SubmitJob(
             jobs.iter()
                 .map(|(number, shape, it)| in_group(new_job(*number, *shape), *it))
@@ -396,9 +396,9 @@ fn failure(machine: &Machine, nth: u64, next: NextStep) -> Option<Command> {
 }
 
 /// Called after each entry with the machine, the command (`None` for a no-op) and the result.
-pub(crate) type See<'a> = dyn FnMut(&Machine, Option<&Stamped>, Option<&Applied>) + 'a;
+pub(crate) type Observer<'a> = dyn FnMut(&Machine, Option<&Stamped>, Option<&Applied>) + 'a;
 
-pub(crate) fn run(machine: &mut Machine, ops: &[Op], see: &mut See<'_>) {
+pub(crate) fn run(machine: &mut Machine, ops: &[Op], see: &mut Observer<'_>) {
     let mut now = 1_000;
     for op in ops {
         if let Op::Wait(ms) = op {
@@ -420,7 +420,7 @@ pub(crate) fn run(machine: &mut Machine, ops: &[Op], see: &mut See<'_>) {
     }
 }
 
-fn is_put_off(job: &Arc<Job>) -> bool {
+fn was_postponed(job: &Arc<Job>) -> bool {
     job.extra.as_ref().is_some_and(|extra| extra.put_off > 0)
 }
 
@@ -677,7 +677,7 @@ proptest! {
 }
 
 /// Outcomes that the generated commands must each produce at least once.
-const ANSWERS: &[&str] = &[
+const EXPECTED_OUTCOMES: &[&str] = &[
     "Created",
     "Known",
     "AlreadyExists",
@@ -809,7 +809,7 @@ fn generated_commands_reach_every_kind_of_answer() {
             for (key, is_so) in [
                 ("held", machine.counts().held > 0),
                 ("dropped", machine.counts().dead_dropped > 0),
-                ("put off", (0..24).filter_map(|it| machine.job(id(it))).any(is_put_off)),
+                ("put off", (0..24).filter_map(|it| machine.job(id(it))).any(was_postponed)),
                 ("rests", machine.queues().any(|(_, it)| it.rules.iter().any(|it| it.rests))),
             ] {
                 if is_so {
@@ -831,7 +831,7 @@ fn generated_commands_reach_every_kind_of_answer() {
             }
         });
     }
-    for wanted in ANSWERS {
+    for wanted in EXPECTED_OUTCOMES {
         assert!(seen.contains(*wanted), "{wanted} is not among {seen:?}");
     }
     for begins in ["Invalid", "StaleFence", "Taken"] {

@@ -69,16 +69,16 @@ impl Rig {
     }
 
     /// Creates the rig of a cluster that was bootstrapped at `level`.
-    pub(crate) fn at(level: Level) -> Self {
+    pub(crate) fn at_level(level: Level) -> Self {
         let mut rig = Self::new();
-        rig.raise(level);
+        rig.raise_level(level);
         rig
     }
 
     /// Creates a rig at `level` that also tests the stored formats: it decodes each command, and
     /// continues from a snapshot after it. Each entry takes 1 ms.
-    pub(crate) fn restoring(level: Level) -> Self {
-        Self { step_ms: 1, decodes: true, checks: Checks::Snapshot, ..Self::at(level) }
+    pub(crate) fn with_round_trips(level: Level) -> Self {
+        Self { step_ms: 1, decodes: true, checks: Checks::Snapshot, ..Self::at_level(level) }
     }
 
     pub(crate) fn with_limits(limits: Limits) -> Self {
@@ -133,12 +133,12 @@ impl Rig {
         self.apply(command)
     }
 
-    pub(crate) fn raise(&mut self, level: Level) {
+    pub(crate) fn raise_level(&mut self, level: Level) {
         self.machine.apply_level(self.machine.applied_index().next(), level);
     }
 
     /// Advances the clock, and applies an entry so that the machine sees the new time.
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance_clock(&mut self, ms: u64) {
         assert_eq!(self.apply_after(ms, Command::Tick), Outcome::Ticked);
     }
 
@@ -147,7 +147,7 @@ impl Rig {
     }
 
     /// Applies entries, as a leader would, until no work is due. Returns their number.
-    pub(crate) fn settle(&mut self) -> usize {
+    pub(crate) fn apply_due_work(&mut self) -> usize {
         let mut entries = 0;
         while self.is_work_due() {
             self.apply(Command::Tick);
@@ -169,7 +169,7 @@ impl Rig {
         let Outcome::Submitted(outcomes) = self.apply(Command::SubmitJob(vec![job])) else {
             panic!("not the outcome of a submit")
         };
-        only(outcomes)
+        only_item(outcomes)
     }
 
     /// Submits each job in its own entry, and asserts that it is created.
@@ -187,14 +187,14 @@ impl Rig {
         let Outcome::Cancelled(outcomes) = self.apply(Command::CancelJob(vec![id(number)])) else {
             panic!("not the outcome of a cancellation")
         };
-        only(outcomes)
+        only_item(outcomes)
     }
 
     pub(crate) fn retry(&mut self, number: u64) -> RetryOutcome {
         let Outcome::Retried(outcomes) = self.apply(Command::RetryJob(vec![id(number)])) else {
             panic!("not the outcome of a retry")
         };
-        only(outcomes)
+        only_item(outcomes)
     }
 }
 
@@ -245,7 +245,7 @@ impl Rig {
         let Outcome::Updated(outcomes) = self.apply(Command::UpdateJobStatus(update)) else {
             panic!("not the outcome of a report")
         };
-        only(outcomes)
+        only_item(outcomes)
     }
 
     /// Reports a job's latest attempt with a next step, and returns whether the report is applied.
@@ -290,7 +290,7 @@ impl Rig {
     }
 
     /// Declares a worker lost, and returns the count in the outcome.
-    pub(crate) fn lose(&mut self, name: &str, incarnation: u64) -> usize {
+    pub(crate) fn lose_worker(&mut self, name: &str, incarnation: u64) -> usize {
         let lost = vec![(worker(name), Incarnation(incarnation))];
         let Outcome::Lost(count) = self.apply(Command::WorkerLost(lost)) else {
             panic!("not the outcome of a loss")
@@ -351,12 +351,12 @@ impl Rig {
     }
 
     /// Returns the jobs that the scheduler would start.
-    pub(crate) fn scheduled(&self) -> Vec<JobId> {
+    pub(crate) fn scheduled_jobs(&self) -> Vec<JobId> {
         self.schedule().into_iter().map(|pair| pair.job).collect()
     }
 
     /// Returns the pending jobs in commit order.
-    pub(crate) fn waiting(&self) -> Vec<JobId> {
+    pub(crate) fn pending_jobs(&self) -> Vec<JobId> {
         let filter =
             Filter { status: Some(Status::Pending), limit: usize::MAX, ..Filter::default() };
         let mut ids: Vec<_> = self.machine.list(&filter).0.iter().map(|view| view.id).collect();
@@ -365,7 +365,7 @@ impl Rig {
     }
 }
 
-fn only<T>(mut outcomes: Vec<T>) -> T {
+fn only_item<T>(mut outcomes: Vec<T>) -> T {
     assert_eq!(outcomes.len(), 1);
     outcomes.pop().unwrap()
 }

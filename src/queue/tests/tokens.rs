@@ -28,7 +28,7 @@ pub(crate) fn token(text: &str) -> NewToken {
     }
 }
 
-fn numbered(number: usize) -> NewToken {
+fn numbered_token(number: usize) -> NewToken {
     token(&format!("t{number:07}"))
 }
 
@@ -47,12 +47,12 @@ fn add(rig: &mut Rig, new: NewToken) -> KeyOutcome {
 /// are enabled.
 #[test]
 fn bootstrap_requires_tokens_but_upgrade_does_not() {
-    let new = Rig::at(Level::NEWEST).machine;
+    let new = Rig::at_level(Level::NEWEST).machine;
     assert!(new.keys().are_required());
     assert_eq!(restored(&new), new);
     let mut old = Rig::new();
     for level in 2..=Level::NEWEST.0 {
-        old.raise(Level(level));
+        old.raise_level(Level(level));
     }
     assert!(!old.machine.keys().are_required());
     assert_eq!(change(&mut old, KeyChange::Required(true)), KeyOutcome::Changed);
@@ -87,13 +87,16 @@ fn full_token_set_evicts_only_long_expired_tokens() {
     let mut rig = Rig::new();
     for number in 0..TOKENS_MAX {
         let expires_ms = (number == 3).then_some(Millis(rig.now + 1));
-        assert_eq!(add(&mut rig, NewToken { expires_ms, ..numbered(number) }), KeyOutcome::Changed);
+        assert_eq!(
+            add(&mut rig, NewToken { expires_ms, ..numbered_token(number) }),
+            KeyOutcome::Changed
+        );
     }
     assert_eq!(restored(&rig.machine), rig.machine);
-    assert_eq!(add(&mut rig, numbered(TOKENS_MAX)), KeyOutcome::TooMany);
+    assert_eq!(add(&mut rig, numbered_token(TOKENS_MAX)), KeyOutcome::TooMany);
     rig.now += 31 * 24 * 3_600_000;
-    assert_eq!(add(&mut rig, numbered(TOKENS_MAX)), KeyOutcome::Changed);
-    assert!(rig.machine.keys().get(&numbered(3).id).is_none());
+    assert_eq!(add(&mut rig, numbered_token(TOKENS_MAX)), KeyOutcome::Changed);
+    assert!(rig.machine.keys().get(&numbered_token(3).id).is_none());
     assert_eq!(rig.machine.keys().len(), TOKENS_MAX);
 }
 
@@ -126,19 +129,19 @@ fn revocations_are_remembered_from_their_level_on_and_survive_an_image() {
     for (level, added_again) in
         [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
     {
-        let mut rig = Rig::at(level);
+        let mut rig = Rig::at_level(level);
         let before = Arc::clone(rig.machine.keys());
-        assert_eq!(add(&mut rig, numbered(1)), KeyOutcome::Changed);
-        assert_eq!(change(&mut rig, KeyChange::Revoke(numbered(1).id)), KeyOutcome::Changed);
+        assert_eq!(add(&mut rig, numbered_token(1)), KeyOutcome::Changed);
+        assert_eq!(change(&mut rig, KeyChange::Revoke(numbered_token(1).id)), KeyOutcome::Changed);
         assert_eq!(*rig.machine.keys() == before, level == Level::MEMBERS);
         rig.restore();
-        assert_eq!(add(&mut rig, numbered(1)), added_again);
+        assert_eq!(add(&mut rig, numbered_token(1)), added_again);
     }
 }
 
 #[test]
 fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
-    let mut rig = Rig::at(Level::ACCESS);
+    let mut rig = Rig::at_level(Level::ACCESS);
     let revoke = KeyChange::Revoke(TokenId::for_certificate("laptop"));
     assert_eq!(Command::ChangeKeys(revoke.clone()).level(), Level::ACCESS);
     let mut keys = vec![Arc::clone(rig.machine.keys())];
@@ -147,15 +150,15 @@ fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
         keys.push(Arc::clone(restored(&rig.machine).keys()));
     }
     assert!(keys[0] != keys[1] && keys[1] == keys[2]);
-    let disguised = NewToken { id: TokenId::for_certificate("other"), ..numbered(1) };
+    let disguised = NewToken { id: TokenId::for_certificate("other"), ..numbered_token(1) };
     assert!(matches!(add(&mut rig, disguised), KeyOutcome::Invalid(_)));
 }
 
 #[test]
 fn command_jobs_need_the_commands_right_from_level_8() {
     for level in [Level::ACCESS, Level::RESILIENCE] {
-        let mut rig = Rig::at(level);
-        add(&mut rig, NewToken { commands: false, ..numbered(1) });
+        let mut rig = Rig::at_level(level);
+        add(&mut rig, NewToken { commands: false, ..numbered_token(1) });
         let options = Options { unique: "key".parse().ok(), replace: true, ..Options::default() };
         let job = |number| NewJob {
             options: Options::shared(options.clone()),
@@ -167,7 +170,7 @@ fn command_jobs_need_the_commands_right_from_level_8() {
             (Command::RunNow(vec![id(1)]), Outcome::CommandDenied(id(1))),
             (Command::SubmitJob(vec![job(2)]), Outcome::Submitted(vec![replacement])),
         ] {
-            let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+            let by = By { name: "alice".into(), token: Some(numbered_token(1).id) };
             let outcome = rig.apply(Command::By(by, Box::new(command)));
             assert_eq!(outcome == denial, level == Level::RESILIENCE, "{outcome:?}");
         }
@@ -176,12 +179,12 @@ fn command_jobs_need_the_commands_right_from_level_8() {
 
 #[test]
 fn an_update_needs_the_rights_of_a_submit() {
-    let mut rig = Rig::at(Level::PLACEMENT);
-    add(&mut rig, NewToken { commands: false, ..numbered(1) });
+    let mut rig = Rig::at_level(Level::PLACEMENT);
+    add(&mut rig, NewToken { commands: false, ..numbered_token(1) });
     let command = NewJob { body: Body::Command(vec!["true".into()]), ..payload(3, "mail.a", b"") };
     rig.submit_all([payload(1, "mail.a", b"x"), payload(2, "pay", b"x"), command]);
     let mut update = |number| {
-        let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+        let by = By { name: "alice".into(), token: Some(numbered_token(1).id) };
         let correction = Box::new(Correction { priority: Some(9), ..Correction::default() });
         let update = Command::UpdateJobs(vec![id(number)], correction, false);
         rig.apply(Command::By(by, Box::new(update)))
@@ -194,14 +197,14 @@ fn an_update_needs_the_rights_of_a_submit() {
 /// The leader cannot check a job that is in its log but not applied, so the state machine does.
 #[test]
 fn jobs_of_other_queues_do_not_exist_for_a_token() {
-    let mut rig = Rig::at(Level::ACCESS);
-    add(&mut rig, numbered(1));
+    let mut rig = Rig::at_level(Level::ACCESS);
+    add(&mut rig, numbered_token(1));
     let with = |job, options| NewJob { options: Options::shared(options), ..job };
     for (number, name) in [(1, "mail.high"), (2, "pay")] {
         rig.submit(with(payload(number, name, b"x"), Options { hold: true, ..Options::default() }));
     }
     let mut apply = |command| {
-        let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+        let by = By { name: "alice".into(), token: Some(numbered_token(1).id) };
         rig.apply(Command::By(by, Box::new(command)))
     };
     let mut submit = |number, options| {

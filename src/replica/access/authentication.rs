@@ -55,7 +55,7 @@ impl CredentialWatch {
     /// Returns the token state and its freshness if either has changed. Call this method after
     /// every turn, before sending the turn's responses.
     pub(crate) fn poll<W>(&mut self, replica: &Replica<W>) -> Option<(Arc<Keys>, Freshness)> {
-        let mut freshness = self.judge(replica);
+        let mut freshness = self.assess_freshness(replica);
         let applied = replica.machine.keys();
         let is_same_keys = Arc::ptr_eq(&self.applied, applied);
         let mut keys = None;
@@ -66,7 +66,7 @@ impl CredentialWatch {
                 return None;
             }
             self.searched = end;
-            keys = replica.keys_at_end_of_log().map(Arc::new);
+            keys = replica.tokens_at_end_of_log().map(Arc::new);
             if keys.is_none() {
                 freshness = Freshness::Behind;
             }
@@ -80,7 +80,7 @@ impl CredentialWatch {
         Some((keys.unwrap_or_else(|| Arc::clone(applied)), freshness))
     }
 
-    fn judge<W>(&mut self, replica: &Replica<W>) -> Freshness {
+    fn assess_freshness<W>(&mut self, replica: &Replica<W>) -> Freshness {
         let (raft, now) = (&replica.raft, replica.now);
         let age = |since: Ticks| now.0.saturating_sub(since.0);
         if raft.is_healing() {
@@ -107,7 +107,7 @@ impl<W> Replica<W> {
     /// Returns the token state that the unapplied entries will produce. Returns `None` if those
     /// entries cannot be read. A node learns of commits late. After a restart, a revocation may
     /// therefore be acknowledged but still unapplied.
-    fn keys_at_end_of_log(&self) -> Option<Keys> {
+    fn tokens_at_end_of_log(&self) -> Option<Keys> {
         let (mut keys, mut level) = (Keys::clone(self.machine.keys()), self.machine.level());
         let (from, to) = (self.machine.applied_index().next(), self.raft.last_index());
         if from > to {
@@ -125,7 +125,7 @@ impl<W> Replica<W> {
                     let command = &stamped.command;
                     let command = if let Command::By(_, inner) = command { inner } else { command };
                     if let Command::ChangeKeys(change) = command
-                        && let Ok(changed) = keys.changed(change, level, stamped.now)
+                        && let Ok(changed) = keys.with_change(change, level, stamped.now)
                     {
                         keys = changed;
                     }

@@ -14,7 +14,7 @@ use crate::queue::index::workers::WorkerState;
 use crate::queue::tokens::Token;
 use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied, untied};
+use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, dependency_rejection};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, Index, JobId, Level, NodeId, Term, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Request};
@@ -54,11 +54,11 @@ enum Owner {
     RemovedNode(NodeId),
 }
 
-fn retry(text: &str) -> Refusal {
+fn retryable_error(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..Refusal::unavailable(text) }
 }
 
-fn name_taken(worker: &WorkerId) -> Refusal {
+fn name_taken_error(worker: &WorkerId) -> Refusal {
     let text = format!("worker {worker} registered with another token: choose another name");
     Refusal::new(Code::PermissionDenied, text)
 }
@@ -94,7 +94,7 @@ impl<W> Replica<W> {
 
     /// Processes a request if it is authorized. Both the connection and any caller specified in the
     /// request are checked.
-    pub(in crate::replica) fn authorized_request(
+    pub(in crate::replica) fn handle_if_authorized(
         &mut self,
         request: Request,
         waiter: W,
@@ -109,13 +109,13 @@ impl<W> Replica<W> {
         let caller = named.as_ref().and_then(|by| by.token);
         let request = match self.authorize(connection, caller, request) {
             Ok(request) => request,
-            Err(refusal) => return self.refuse(waiter, refusal),
+            Err(refusal) => return self.reject(waiter, refusal),
         };
         let token = caller.or(connection).and_then(|id| self.machine.keys().get(&id));
         let restricted = token.filter(|token| has_restricted_references(token, &request));
         let Some(Token { new, .. }) = restricted else {
             self.callers.by = named.map(|by| By { token: caller.filter(|id| id.is_token()), ..by });
-            self.request(request, waiter, arrived);
+            self.handle_request(request, waiter, arrived);
             self.callers.by = None;
             return;
         };
@@ -125,29 +125,29 @@ impl<W> Replica<W> {
         let by = By { name: Arc::from(new.name.as_str()), token: Some(new.id) };
         self.propose_drafts();
         (self.callers.by, self.callers.checks_references) = (Some(by), true);
-        self.request(request, waiter, arrived);
+        self.handle_request(request, waiter, arrived);
         self.propose_drafts();
         (self.callers.by, self.callers.checks_references) = (None, false);
     }
 
     /// Records the caller in a command, if the cluster's level allows it.
-    pub(in crate::replica) fn sign(&self, command: Command) -> Command {
+    pub(in crate::replica) fn attribute_to_caller(&self, command: Command) -> Command {
         let Some(by) = &self.callers.by else { return command };
         let level = self.raft.configuration().level;
         let is_signed = if command.is_submit() {
             self.callers.checks_references && level >= Level::ACCESS
         } else {
-            command.records_author() && self.below_level(Level::KEYS).is_none()
+            command.records_author() && self.level_rejection(Level::KEYS).is_none()
         };
         if is_signed { Command::By(by.clone(), Box::new(command)) } else { command }
     }
 
     /// Remembers a proposed revocation, so that the leader proposes no more writes with that
     /// credential.
-    pub(in crate::replica) fn note_revocation(&mut self, index: Index, command: &Command) {
+    pub(in crate::replica) fn record_revocation(&mut self, index: Index, command: &Command) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command revokes access")]
         let id = match command {
-            Command::By(_, command) => return self.note_revocation(index, command),
+            Command::By(_, command) => return self.record_revocation(index, command),
             Command::ChangeKeys(KeyChange::Revoke(id)) => *id,
             Command::ChangeKeys(KeyChange::Required(true)) => TokenId::ANONYMOUS,
             _ => return,
@@ -159,13 +159,15 @@ impl<W> Replica<W> {
 
     /// Rejects a job if it refers to another job outside the queues of the caller's token, or
     /// replaces a command that the token may not change.
-    pub(in crate::replica) fn hidden_reference(&self, job: &NewJob) -> Option<Refusal> {
+    pub(in crate::replica) fn hidden_reference_error(&self, job: &NewJob) -> Option<Refusal> {
         let by = self.callers.by.as_ref().filter(|_| self.callers.checks_references)?;
         let token = self.machine.keys().get(&by.token?)?;
         if let Some(old) = self.machine.denied_replacement(token, job) {
-            return Some(command_denied(old));
+            return Some(command_denied_error(old));
         }
-        references(job).find(|(id, _)| self.is_hidden(token, *id)).map(|(_, why)| untied(why))
+        references(job)
+            .find(|(id, _)| self.is_hidden(token, *id))
+            .map(|(_, why)| dependency_rejection(why))
     }
 
     /// Checks the caller again after a read is confirmed. This node may have applied a revocation
@@ -186,14 +188,16 @@ impl<W> Replica<W> {
         }
         let nodes = connection.into_iter().chain(caller).filter_map(TokenId::node);
         if let Some(node) = { nodes }.find(|node| self.raft.configuration().was_removed(*node)) {
-            return self.limit_to_finishing(node, request);
+            return self.restrict_removed_node(node, request);
         }
         let Some(id) = caller else { return Ok(request) };
         if !id.is_token() {
             return Ok(request);
         }
         let Some(token) = self.machine.keys().get(&id) else {
-            return Err(retry("this node does not know the token yet; retry, or use another node"));
+            return Err(retryable_error(
+                "this node does not know the token yet; retry, or use another node",
+            ));
         };
         if token.new.role == Role::Admin {
             return Ok(request);
@@ -214,24 +218,28 @@ impl<W> Replica<W> {
         if !matches!(request, Request::StageJobs { .. })
             && let Some(id) = ids.iter().find(|id| self.machine.is_command_denied_to(token, **id))
         {
-            return Err(command_denied(*id));
+            return Err(command_denied_error(*id));
         }
-        self.limit_to_own(Owner::Token(id), request)
+        self.restrict_to_owner(Owner::Token(id), request)
     }
 
     /// Lets a removed node finish its running commands, and rejects all its other requests.
-    fn limit_to_finishing(&self, node: NodeId, mut request: Request) -> Result<Request, Refusal> {
+    fn restrict_removed_node(
+        &self,
+        node: NodeId,
+        mut request: Request,
+    ) -> Result<Request, Refusal> {
         let gets_jobs =
             request.registration().is_some() || matches!(request, Request::Reserve { .. });
         if gets_jobs || request.call().needs != Right::Work {
             // The error is retryable, because the removed node may only be forwarding the request.
             // The client could then succeed through another node.
-            return Err(retry(&format!("node {node} was removed from the cluster")));
+            return Err(retryable_error(&format!("node {node} was removed from the cluster")));
         }
         if let Request::Heartbeat { draining, .. } = &mut request {
             *draining = true;
         }
-        self.limit_to_own(Owner::RemovedNode(node), request)
+        self.restrict_to_owner(Owner::RemovedNode(node), request)
     }
 
     /// Checks, as leader, that a credential is valid at the end of the log.
@@ -243,12 +251,14 @@ impl<W> Replica<W> {
         // Earlier leaders may have left unapplied revocations in the log. This leader can rule that
         // out only after applying an entry of its own term.
         if is_careful && !self.raft.own_term_applied() {
-            return Err(retry("the new leader has not applied its log yet; retry in a moment"));
+            return Err(retryable_error(
+                "the new leader has not applied its log yet; retry in a moment",
+            ));
         }
         let keys = self.machine.keys();
         if id.is_token() && keys.get(&id).is_none() && !keys.is_revoked(id) {
             // This node may have been deposed, and its successor may have added the token.
-            return Err(retry(
+            return Err(retryable_error(
                 "the leader does not know this token: it is either very new or revoked",
             ));
         }
@@ -257,7 +267,7 @@ impl<W> Replica<W> {
             *term == self.raft.term() && *index > self.machine.applied_index()
         };
         if is_careful && self.callers.revoking.get(&id).is_some_and(is_pending) {
-            return Err(retry("this caller's access is being revoked"));
+            return Err(retryable_error("this caller's access is being revoked"));
         }
         Ok(())
     }
@@ -284,7 +294,7 @@ impl<W> Replica<W> {
     }
 
     /// Restricts a worker request to the workers and attempts that belong to `owner`.
-    fn limit_to_own(&self, owner: Owner, request: Request) -> Result<Request, Refusal> {
+    fn restrict_to_owner(&self, owner: Owner, request: Request) -> Result<Request, Refusal> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others name neither")]
         match request {
             Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
@@ -293,7 +303,7 @@ impl<W> Replica<W> {
                 // While a name has detached attempts, it stays with the tokens that may run them.
                 let detached = self.machine.leases().detached_from(&new.worker, None).next();
                 if detached.is_some_and(|job| !self.may_run(owner, job)) {
-                    Err(name_taken(&new.worker))
+                    Err(name_taken_error(&new.worker))
                 } else if is_free {
                     Ok(request)
                 } else {
@@ -307,41 +317,42 @@ impl<W> Replica<W> {
                 self.check_worker(owner, &release.worker).map(|()| request)
             }
             Request::UpdateJobStatus(update) => {
-                Ok(Request::UpdateJobStatus(self.own_report(owner, update)?))
+                Ok(Request::UpdateJobStatus(self.restrict_report(owner, update)?))
             }
             Request::BatchUpdateJobStatus(updates) => {
-                let own = updates.into_iter().map(|update| self.own_report(owner, update));
+                let own = updates.into_iter().map(|update| self.restrict_report(owner, update));
                 Ok(Request::BatchUpdateJobStatus(own.collect::<Result<_, _>>()?))
             }
             Request::ReportAttempts(mut reports) => {
                 for report in &mut reports {
                     let update = &mut report.update;
-                    update.fence = self.own_fence(owner, update.job, update.fence)?;
+                    update.fence = self.restrict_fence(owner, update.job, update.fence)?;
                 }
                 Ok(Request::ReportAttempts(reports))
             }
             Request::NoteAttempt(mut note) => {
-                note.fence = self.own_fence(owner, note.job, note.fence)?;
+                note.fence = self.restrict_fence(owner, note.job, note.fence)?;
                 Ok(Request::NoteAttempt(note))
             }
             Request::WriteCheckpoint(mut write) => {
-                write.fence = self.own_fence(owner, write.job, write.fence)?;
+                write.fence = self.restrict_fence(owner, write.job, write.fence)?;
                 Ok(Request::WriteCheckpoint(write))
             }
             Request::ReadCheckpoints { id, fence: Some(fence), name } => {
-                let fence = Some(self.own_fence(owner, id, fence)?);
+                let fence = Some(self.restrict_fence(owner, id, fence)?);
                 Ok(Request::ReadCheckpoints { id, fence, name })
             }
             Request::ReportProgress(mut report) => {
-                report.fence = self.own_fence(owner, report.job, report.fence)?;
+                report.fence = self.restrict_fence(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))
             }
             Request::ReadInputs(mut read) => {
-                read.fence = read.fence.map(|it| self.own_fence(owner, read.id, it)).transpose()?;
+                read.fence =
+                    read.fence.map(|it| self.restrict_fence(owner, read.id, it)).transpose()?;
                 Ok(Request::ReadInputs(read))
             }
             Request::ExtendAttempt(mut extension) => {
-                extension.fence = self.own_fence(owner, extension.job, extension.fence)?;
+                extension.fence = self.restrict_fence(owner, extension.job, extension.fence)?;
                 Ok(Request::ExtendAttempt(extension))
             }
             request => Ok(request),
@@ -360,7 +371,7 @@ impl<W> Replica<W> {
         if self.machine.worker(worker).is_none() || self.owns(owner, worker) {
             return Ok(());
         }
-        Err(name_taken(worker))
+        Err(name_taken_error(worker))
     }
 
     /// Returns whether the owner's token allows a job's queue and kind.
@@ -373,15 +384,17 @@ impl<W> Replica<W> {
 
     /// Clears a report's fence if the attempt belongs to another owner. The report is then rejected
     /// as stale.
-    fn own_report(&self, owner: Owner, update: StatusUpdate) -> Result<StatusUpdate, Refusal> {
-        let fence = self.own_fence(owner, update.job, update.fence)?;
+    fn restrict_report(&self, owner: Owner, update: StatusUpdate) -> Result<StatusUpdate, Refusal> {
+        let fence = self.restrict_fence(owner, update.job, update.fence)?;
         Ok(StatusUpdate { fence, ..update })
     }
 
-    fn own_fence(&self, owner: Owner, job: JobId, fence: Fence) -> Result<Fence, Refusal> {
+    fn restrict_fence(&self, owner: Owner, job: JobId, fence: Fence) -> Result<Fence, Refusal> {
         // A follower may have delivered the job before this leader applied the assignment.
         if fence >= Fence::new(self.machine.applied_index().next(), 0) {
-            return Err(retry("the leader has not applied this attempt's assignment yet"));
+            return Err(retryable_error(
+                "the leader has not applied this attempt's assignment yet",
+            ));
         }
         // An attempt may still be stopping after its job was purged.
         let stopping = self.machine.stopping().get(job).filter(|attempt| attempt.fence == fence);
@@ -396,9 +409,9 @@ impl<W> Replica<W> {
         match (self.may_run(owner, job), is_own) {
             (true, true) => Ok(fence),
             // After a token change, the result of a long job must not be dropped as stale.
-            (true, false) if lease.is_some() && matches!(owner, Owner::Token(_)) => {
-                Err(retry("another token received this attempt: register again to adopt it"))
-            }
+            (true, false) if lease.is_some() && matches!(owner, Owner::Token(_)) => Err(
+                retryable_error("another token received this attempt: register again to adopt it"),
+            ),
             _ => Ok(Fence(0)),
         }
     }

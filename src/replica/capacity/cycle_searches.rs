@@ -21,7 +21,7 @@ pub(in crate::replica) struct CycleSearchBudget {
     batches: BTreeSet<JobId>,
     /// The searches for these batches visit at most this many jobs. Computed only when there are at
     /// least two batches.
-    looks: usize,
+    visits: usize,
 }
 
 /// Returns the job's batch if submitting the job needs a cycle search.
@@ -46,17 +46,17 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn check_join_budget(&mut self, job: &NewJob) -> Option<Refusal> {
         let batch = searched_batch(job)
             .filter(|batch| !self.step.cycle_searches.batches.contains(batch))?;
-        if self.step.cycle_searches.looks == 0
+        if self.step.cycle_searches.visits == 0
             && let Some(first) = self.step.cycle_searches.batches.first()
         {
-            self.step.cycle_searches.looks = self.machine.looks_to_join(*first);
+            self.step.cycle_searches.visits = self.machine.looks_to_join(*first);
         }
-        if self.step.cycle_searches.looks <= ENTRY_LOOKS_MAX
+        if self.step.cycle_searches.visits <= ENTRY_LOOKS_MAX
             && !self.step.cycle_searches.batches.is_empty()
         {
-            self.step.cycle_searches.looks += self.machine.looks_to_join(batch);
+            self.step.cycle_searches.visits += self.machine.looks_to_join(batch);
         }
-        if self.step.cycle_searches.looks <= ENTRY_LOOKS_MAX {
+        if self.step.cycle_searches.visits <= ENTRY_LOOKS_MAX {
             self.step.cycle_searches.batches.insert(batch);
             return None;
         }

@@ -21,7 +21,7 @@ use crate::wire::peer::condition::DiskRoom;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// 1/16 of the disk is reserved for the log and for other programs.
-const RESERVE_PART: u64 = 16;
+const RESERVE_DIVISOR: u64 = 16;
 
 /// The smallest reserve. One segment is never used, one may hold entries that cannot be deleted
 /// yet, and one takes the outputs of the jobs that drain the queue.
@@ -46,7 +46,7 @@ pub(crate) fn needed_bytes(total_bytes: u64, queue_bytes: u64) -> u64 {
 }
 
 fn reserve_bytes(total_bytes: u64, queue_bytes: u64, segment_bytes: u64) -> u64 {
-    (total_bytes / RESERVE_PART)
+    (total_bytes / RESERVE_DIVISOR)
         .min(RESERVE_BYTES_MAX)
         .min(queue_bytes.saturating_mul(RESERVE_PER_BYTE))
         .max(RESERVE_SEGMENTS_MIN * segment_bytes)
@@ -94,7 +94,7 @@ impl Usage {
 
 impl DiskRoom {
     /// Returns how much space is missing if `extra` bytes should remain beyond the reserve.
-    pub(super) fn missing(&self, extra: u64) -> u64 {
+    pub(super) fn missing_bytes(&self, extra: u64) -> u64 {
         self.needed_bytes().saturating_add(extra).saturating_sub(self.free_bytes)
     }
 
@@ -105,11 +105,11 @@ impl DiskRoom {
     /// Returns whether there is too little space for more jobs. Purging jobs frees no inodes, so a
     /// lack of them does not count as missing space.
     pub(in crate::replica) fn is_short(&self) -> bool {
-        self.missing(0) > 0 || self.lacks_inodes
+        self.missing_bytes(0) > 0 || self.lacks_inodes
     }
 
     /// Estimates a peer's room, which it reported when the leader's usage was `then`.
-    pub(super) fn since(self, then: Usage, now: Usage) -> Self {
+    pub(super) fn adjusted_since(self, then: Usage, now: Usage) -> Self {
         let written = now.written_since(then);
         Self {
             free_bytes: self.free_bytes.saturating_sub(written),
@@ -183,7 +183,7 @@ impl OwnDisk {
         })
     }
 
-    fn note_floors(&mut self, usage: Usage) {
+    fn update_floors(&mut self, usage: Usage) {
         let Some(room) = self.room(usage) else { return };
         let floor = |former: Option<Usage>, needed: u64| {
             (room.free_bytes < needed + self.segment_bytes).then(|| former.unwrap_or(usage))
@@ -199,11 +199,11 @@ impl OwnDisk {
 
     /// Returns how many bytes the queue must lose for a node to be a segment clear of a shortage.
     pub(super) fn deficit(&self, room: &DiskRoom) -> u64 {
-        room.missing(self.segment_bytes)
+        room.missing_bytes(self.segment_bytes)
     }
 
     fn is_tight(&self, room: &DiskRoom) -> bool {
-        room.missing(TIGHT_SEGMENTS * self.segment_bytes) > 0
+        room.missing_bytes(TIGHT_SEGMENTS * self.segment_bytes) > 0
     }
 }
 
@@ -215,7 +215,7 @@ impl<W> Replica<W> {
         if space.free_bytes > former.saturating_add(disk.segment_bytes / 4) {
             disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
         }
-        self.watch_disk();
+        self.track_disk_thresholds();
     }
 
     pub(crate) fn set_lack_of_inodes(&mut self, lacks_inodes: bool) {
@@ -253,10 +253,10 @@ impl<W> Replica<W> {
     }
 
     /// Notes the thresholds that this node has crossed.
-    pub(in crate::replica) fn watch_disk(&mut self) {
+    pub(in crate::replica) fn track_disk_thresholds(&mut self) {
         let usage = self.disk_usage();
         let disk = &mut self.capacity.disk;
-        disk.note_floors(usage);
+        disk.update_floors(usage);
         let is_tight = disk.room(usage).is_some_and(|room| disk.is_tight(&room));
         if is_tight != disk.reclaimed_at.is_some() {
             disk.reclaimed_at = is_tight.then_some(self.now);
@@ -265,7 +265,7 @@ impl<W> Replica<W> {
     }
 
     /// Records that a snapshot is complete. The next snapshot needs space for its full size.
-    pub(in crate::replica) fn snapshot_took_space(&mut self) {
+    pub(in crate::replica) fn record_snapshot_written(&mut self) {
         let disk = &mut self.capacity.disk;
         if let Some((space, _)) = &mut disk.sample {
             space.half_written_bytes = 0;
@@ -302,7 +302,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether space is tight, and a snapshot of `size` bytes is worth its gain.
-    pub(in crate::replica) fn frees_disk(&self, size: u64, gain: u64) -> bool {
+    pub(in crate::replica) fn is_snapshot_worthwhile(&self, size: u64, gain: u64) -> bool {
         let disk = &self.capacity.disk;
         disk.reclaimed_at.is_some()
             && gain >= disk.segment_bytes
@@ -324,7 +324,7 @@ mod tests {
     fn disk(free_bytes: u64, half_written_bytes: u64, queue: u64) -> OwnDisk {
         let space = DiskSpace { total_bytes: 100 * GIB, free_bytes, half_written_bytes };
         let mut disk = OwnDisk { sample: Some((space, usage(0, queue))), ..OwnDisk::default() };
-        disk.note_floors(usage(0, queue));
+        disk.update_floors(usage(0, queue));
         disk
     }
 
@@ -368,7 +368,7 @@ mod tests {
         let (mut disk, mut stored) = (disk(500 * MIB, 0, 0), 0);
         while disk.room(usage(stored, stored)).unwrap().output_bytes >= MIB {
             stored += MIB;
-            disk.note_floors(usage(stored, stored));
+            disk.update_floors(usage(stored, stored));
         }
         let room = disk.room(usage(stored, stored)).unwrap();
         assert!((4 * MIB..16 * MIB).contains(&(room.free_bytes - room.snapshot_bytes)), "{room:?}");

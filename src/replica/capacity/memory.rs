@@ -11,7 +11,7 @@ use std::fmt;
 /// - Unapplied entries, buffers and connections.
 /// - Old job versions, which an image retains while it is being written.
 /// - Job results and purged ids, which accumulate while a queue drains.
-const RESERVE_PART: u64 = 8;
+const RESERVE_DIVISOR: u64 = 8;
 
 /// The smallest reserve. The reserve covers a few full batches with their responses, and the extra
 /// memory that a restart needs. In a test with two nodes whose memory was full, one node needed 7
@@ -28,10 +28,10 @@ const GROWTH: u64 = 2;
 
 /// If the queue is smaller than 1/4 of the reserve, something else caused the shortage. Rejecting
 /// jobs would then not help.
-const NEGLIGIBLE_PART: u64 = 4;
+const NEGLIGIBLE_DIVISOR: u64 = 4;
 
 /// With less than 1/4 of the reserve free, the process is about to be killed.
-const CRITICAL_PART: u64 = 4;
+const CRITICAL_DIVISOR: u64 = 4;
 
 /// A resource whose shortage makes a node reject jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,13 +62,13 @@ pub struct Memory {
 impl Memory {
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        (self.limit_bytes / RESERVE_PART).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+        (self.limit_bytes / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
     }
 
     /// Returns whether the process is about to be killed for lack of memory.
     #[must_use]
     pub fn is_at_the_brink(&self) -> bool {
-        self.free_bytes < self.reserve_bytes() / CRITICAL_PART
+        self.free_bytes < self.reserve_bytes() / CRITICAL_DIVISOR
     }
 }
 
@@ -103,14 +103,14 @@ struct Full {
 /// of the shortage. This is allowed only while the process does not grow.
 #[derive(Debug, Default)]
 pub struct Room {
-    look: Option<Sample>,
+    sample: Option<Sample>,
     full: Option<Full>,
 }
 
 impl Room {
     /// Records a sample, with the queue's current size.
     pub fn look(&mut self, memory: Memory, queue_bytes: u64) {
-        self.look = Some(Sample { memory, queue_bytes });
+        self.sample = Some(Sample { memory, queue_bytes });
         let reserve = memory.reserve_bytes();
         if memory.free_bytes >= reserve {
             self.full = None;
@@ -118,7 +118,7 @@ impl Room {
         }
         let full = self.full.get_or_insert(Full { queue_bytes, free_bytes: memory.free_bytes });
         // Free memory has dropped further, so new jobs are not reusing the freed memory.
-        if memory.free_bytes.saturating_add(reserve / RESERVE_PART) < full.free_bytes {
+        if memory.free_bytes.saturating_add(reserve / RESERVE_DIVISOR) < full.free_bytes {
             full.queue_bytes = full.queue_bytes.min(queue_bytes);
         }
     }
@@ -126,9 +126,9 @@ impl Room {
     /// Returns the exhausted limit if a queue of this size has no room for more jobs.
     #[must_use]
     pub fn short_of(&self, queue_bytes: u64) -> Option<Memory> {
-        let look = self.look?;
+        let look = self.sample?;
         let reserve = look.memory.reserve_bytes();
-        if queue_bytes < reserve / NEGLIGIBLE_PART {
+        if queue_bytes < reserve / NEGLIGIBLE_DIVISOR {
             return None;
         }
         let is_short = match self.full {
@@ -154,13 +154,14 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn group(limit: u64, free: u64) -> Memory {
+    fn cgroup_memory(limit: u64, free: u64) -> Memory {
         Memory { limit_bytes: limit * MIB, free_bytes: free * MIB, bound: Bound::Group }
     }
 
     #[test]
     fn reserve_is_an_eighth_within_bounds() {
-        let reserves = [16, 64, 512, 1024, 65_536].map(|it| group(it, 0).reserve_bytes() / MIB);
+        let reserves =
+            [16, 64, 512, 1024, 65_536].map(|it| cgroup_memory(it, 0).reserve_bytes() / MIB);
         assert_eq!(reserves, [12, 12, 64, 128, 128]);
     }
 
@@ -168,16 +169,16 @@ mod tests {
     fn jobs_are_accepted_before_sampling_or_with_free_memory() {
         let mut room = Room::default();
         assert_eq!(room.short_of(u64::MAX), None);
-        room.look(group(512, 64), 300 * MIB);
+        room.look(cgroup_memory(512, 64), 300 * MIB);
         assert_eq!(room.short_of(300 * MIB), None);
-        room.look(group(512, 63), 300 * MIB);
-        assert_eq!(room.short_of(300 * MIB), Some(group(512, 63)));
+        room.look(cgroup_memory(512, 63), 300 * MIB);
+        assert_eq!(room.short_of(300 * MIB), Some(cgroup_memory(512, 63)));
     }
 
     #[test]
     fn growth_between_samples_counts() {
         let mut room = Room::default();
-        room.look(group(512, 164), 100 * MIB);
+        room.look(cgroup_memory(512, 164), 100 * MIB);
         assert_eq!(room.short_of(150 * MIB), None);
         assert!(room.short_of(151 * MIB).is_some());
     }
@@ -185,30 +186,30 @@ mod tests {
     #[test]
     fn full_queue_takes_jobs_again_as_it_empties_though_no_memory_is_given_back() {
         let mut room = Room::default();
-        room.look(group(512, 60), 300 * MIB);
+        room.look(cgroup_memory(512, 60), 300 * MIB);
         assert!(room.short_of(300 * MIB).is_some());
-        room.look(group(512, 60), 200 * MIB);
+        room.look(cgroup_memory(512, 60), 200 * MIB);
         assert_eq!(room.short_of(299 * MIB), None, "new jobs take the place of old ones");
         assert!(room.short_of(300 * MIB).is_some());
         // The memory was not reused: the process has grown.
-        room.look(group(512, 40), 250 * MIB);
+        room.look(cgroup_memory(512, 40), 250 * MIB);
         assert!(room.short_of(250 * MIB).is_some());
         assert_eq!(room.short_of(249 * MIB), None);
-        room.look(group(512, 64), 250 * MIB);
+        room.look(cgroup_memory(512, 64), 250 * MIB);
         assert!(!room.is_full());
     }
 
     #[test]
     fn small_queue_ignores_other_memory_usage() {
         let mut room = Room::default();
-        room.look(group(512, 1), MIB);
+        room.look(cgroup_memory(512, 1), MIB);
         assert_eq!(room.short_of(16 * MIB - 1), None);
         assert!(room.short_of(16 * MIB).is_some());
     }
 
     #[test]
     fn critical_level_is_below_the_reserve() {
-        assert!(!group(512, 16).is_at_the_brink());
-        assert!(group(512, 15).is_at_the_brink());
+        assert!(!cgroup_memory(512, 16).is_at_the_brink());
+        assert!(cgroup_memory(512, 15).is_at_the_brink());
     }
 }

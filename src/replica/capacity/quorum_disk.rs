@@ -13,18 +13,20 @@ use crate::wire::peer::condition::DiskRoom;
 const RETRY_AFTER_MS: u64 = 1_000;
 
 /// Jobs are purged in steps of this fraction of the queue, because each step needs a snapshot.
-const PURGED_PART: u64 = 8;
+const PURGE_DIVISOR: u64 = 8;
 
 impl<W> Replica<W> {
     /// Estimates a member's room, if it is known.
-    pub(in crate::replica) fn room_of(&self, id: NodeId) -> Option<DiskRoom> {
+    pub(in crate::replica) fn disk_room_of(&self, id: NodeId) -> Option<DiskRoom> {
         if id == self.raft.id() {
             return self.disk_room();
         }
         match self.health.report_of(id, self.now) {
-            Some(report) => Some(report.condition.disk?.since(report.usage, self.disk_usage())),
+            Some(report) => {
+                Some(report.condition.disk?.adjusted_since(report.usage, self.disk_usage()))
+            }
             // An older node reports only that it is short. Its queue must be able to drain.
-            None => self.capacity.older_full_disks.has(id, self.now).then(|| DiskRoom {
+            None => self.capacity.older_full_disks.contains(id, self.now).then(|| DiskRoom {
                 reserve_bytes: self.capacity.disk.segment_bytes,
                 snapshot_bytes: self.machine.bytes(),
                 output_bytes: u64::MAX,
@@ -38,7 +40,7 @@ impl<W> Replica<W> {
     }
 
     fn is_short_of_disk(&self, id: NodeId) -> bool {
-        self.room_of(id).is_some_and(|room| room.is_short())
+        self.disk_room_of(id).is_some_and(|room| room.is_short())
     }
 
     /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
@@ -66,9 +68,9 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a submit unless this node and a majority have room.
-    pub(super) fn no_disk(&self) -> Option<Refusal> {
+    pub(super) fn disk_rejection(&self) -> Option<Refusal> {
         let id = self.blocking_disk()?;
-        let what = match self.room_of(id).is_some_and(|room| room.lacks_inodes) {
+        let what = match self.disk_room_of(id).is_some_and(|room| room.lacks_inodes) {
             true => "is nearly full of files: free some inodes there",
             false => {
                 "is nearly full: free some space there, purge failed jobs, or retry when there are \
@@ -81,37 +83,39 @@ impl<W> Replica<W> {
 
     /// Rejects a checkpoint only if there is no room for output either. Jobs that save steps can
     /// therefore drain a queue that has filled the disks.
-    pub(in crate::replica) fn no_disk_for_checkpoint(&self, bytes: usize) -> Option<Refusal> {
-        self.no_disk().filter(|_| self.quorum_output_room() < bytes as u64)
+    pub(in crate::replica) fn checkpoint_disk_rejection(&self, bytes: usize) -> Option<Refusal> {
+        self.disk_rejection().filter(|_| self.quorum_output_room() < bytes as u64)
     }
 
     /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
     /// is still deleting its own files needs none, and a lone leader hands over instead.
     pub(super) fn bytes_to_purge(&self) -> u64 {
-        let deficit = |id| self.room_of(id).map_or(0, |room| self.capacity.disk.deficit(&room));
+        let deficit =
+            |id| self.disk_room_of(id).map_or(0, |room| self.capacity.disk.deficit(&room));
         if self.voter_ids().all(|id| deficit(id) == 0) {
             return 0;
         }
         match self.majority_cost(|id| if self.is_reclaiming_on(id) { 0 } else { deficit(id) }) {
             0 => 0,
-            bytes => bytes.saturating_add(self.machine.bytes() / PURGED_PART),
+            bytes => bytes.saturating_add(self.machine.bytes() / PURGE_DIVISOR),
         }
     }
 
     fn is_reclaiming_on(&self, id: NodeId) -> bool {
         match id == self.raft.id() {
             true => self.is_reclaiming(),
-            false => self.room_of(id).is_some_and(|room| room.is_reclaiming),
+            false => self.disk_room_of(id).is_some_and(|room| room.is_reclaiming),
         }
     }
 
     /// Returns whether a node could lead without rejecting submits or purging jobs.
     pub(in crate::replica) fn has_ample_room(&self, id: NodeId) -> bool {
-        self.room_of(id).is_none_or(|it| !it.lacks_inodes && self.capacity.disk.deficit(&it) == 0)
+        self.disk_room_of(id)
+            .is_none_or(|it| !it.lacks_inodes && self.capacity.disk.deficit(&it) == 0)
     }
 
     fn output_room(&self, id: NodeId) -> u64 {
-        self.room_of(id).map_or(u64::MAX, |room| room.output_bytes)
+        self.disk_room_of(id).map_or(u64::MAX, |room| room.output_bytes)
     }
 
     /// Returns how much output this node and a majority can store.
@@ -177,7 +181,7 @@ impl<W> Replica<W> {
 
     /// Sends a snapshot to each paused follower once the queue has shrunk. The follower's own copy
     /// of the queue keeps its disk short, and cannot shrink without entries.
-    pub(in crate::replica) fn relieve_paused_followers(&mut self) {
+    pub(in crate::replica) fn snapshot_paused_followers(&mut self) {
         let members = self.raft.configuration().members().map(|member| member.id);
         let paused: Vec<_> = members.filter(|id| self.raft.is_replication_paused(*id)).collect();
         for id in paused {
@@ -195,7 +199,7 @@ impl<W> Replica<W> {
     }
 
     fn should_pause(&self, id: NodeId) -> bool {
-        let Some(room) = self.room_of(id).filter(DiskRoom::is_short) else { return false };
+        let Some(room) = self.disk_room_of(id).filter(DiskRoom::is_short) else { return false };
         match self.raft.is_replication_paused(id) {
             true => self.is_majority(|other| other != id),
             false => self.capacity.disk.is_full(&room) && self.blocking_disk().is_none(),

@@ -20,16 +20,16 @@ const CLOCK_TICKS: u64 = 1_000 / TICK_MS;
 
 /// During a memory shortage, completed and cancelled jobs may use 1/16 of the queue's memory. A
 /// queue that has drained can then accept jobs again soon.
-const FINISHED_PART: u64 = 16;
+const FINISHED_DIVISOR: u64 = 16;
 
 /// While disk space is low, completed and cancelled jobs may still use two segments, or 1/8 of a
 /// segment if no job could start otherwise.
 const FINISHED_SEGMENTS_KEPT: u64 = 2;
-const FINISHED_SEGMENT_PART: u64 = 8;
+const FINISHED_SEGMENT_DIVISOR: u64 = 8;
 
 /// Maximum number of jobs that one entry purges. The next purge is proposed after that entry is
 /// applied.
-const FORGOTTEN_MAX: usize = 256;
+const PURGED_MAX: usize = 256;
 
 const RETRY_AFTER_MS: u64 = 1_000;
 
@@ -43,12 +43,12 @@ impl ShortPeers {
     }
 
     /// Returns whether a peer has recently reported a shortage.
-    pub(in crate::replica) fn has(&self, peer: NodeId, now: Ticks) -> bool {
+    pub(in crate::replica) fn contains(&self, peer: NodeId, now: Ticks) -> bool {
         self.0.get(&peer).is_some_and(|at| now.0.saturating_sub(at.0) < PEER_SHORT_TICKS)
     }
 
     fn any(&self, now: Ticks) -> Option<NodeId> {
-        self.0.keys().copied().find(|peer| self.has(*peer, now))
+        self.0.keys().copied().find(|peer| self.contains(*peer, now))
     }
 }
 
@@ -56,13 +56,14 @@ impl ShortPeers {
 pub(in crate::replica) struct Shortage {
     room: Room,
     pub(in crate::replica) peers: ShortPeers,
-    /// The queue's size when this leader's shortage began. [`FINISHED_PART`] is a fraction of this
-    /// size. If it used the current size, each purge would shrink the share until no job was left.
+    /// The queue's size when this leader's shortage began. [`FINISHED_DIVISOR`] is a fraction of
+    /// this size. If it used the current size, each purge would shrink the share until no job was
+    /// left.
     initial_bytes: Option<u64>,
     /// The last entry that purged jobs because of a shortage.
-    forgotten_at: Option<Index>,
+    purge_index: Option<Index>,
     /// When the log's clock was last advanced.
-    moved_at: Ticks,
+    clock_advanced_at: Ticks,
 }
 
 impl<W> Replica<W> {
@@ -71,7 +72,7 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn observe_memory(&mut self, memory: Memory) {
         self.capacity.memory.room.look(memory, self.machine.memory_bytes());
         if self.capacity.memory.room.is_full() {
-            self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
+            self.out.discard.extend(self.reads.past.reset(&self.machine));
         }
     }
 
@@ -86,7 +87,7 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a submit if this node or another voter is short of memory.
-    pub(super) fn no_memory(&self) -> Option<Refusal> {
+    pub(super) fn memory_rejection(&self) -> Option<Refusal> {
         let text = match (self.exhausted_memory(), self.capacity.memory.peers.any(self.now)) {
             (Some(memory), _) => {
                 format!("node {} has too little left of {memory}", self.config.raft.id)
@@ -101,42 +102,42 @@ impl<W> Replica<W> {
         Some(Refusal::exhausted(text, RETRY_AFTER_MS))
     }
 
-    pub(in crate::replica) fn no_room(&self) -> Option<Refusal> {
-        self.no_memory().or_else(|| self.no_disk())
+    pub(in crate::replica) fn capacity_rejection(&self) -> Option<Refusal> {
+        self.memory_rejection().or_else(|| self.disk_rejection())
     }
 
     /// Rejects a new job if memory or disk space is low. A job that is already in the queue is not
     /// rejected.
-    pub(in crate::replica) fn no_room_for(&self, job: &NewJob) -> Option<Refusal> {
-        self.no_room().filter(|_| self.machine.is_new(job))
+    pub(in crate::replica) fn capacity_rejection_for(&self, job: &NewJob) -> Option<Refusal> {
+        self.capacity_rejection().filter(|_| self.machine.is_new(job))
     }
 
     /// Proposes purges of completed and cancelled jobs while memory or disk space is low.
-    pub(in crate::replica) fn make_room(&mut self) {
-        if self.no_memory().is_none() {
+    pub(in crate::replica) fn purge_for_space(&mut self) {
+        if self.memory_rejection().is_none() {
             self.capacity.memory.initial_bytes = None;
-            return self.make_room_on_disk();
+            return self.purge_for_disk_space();
         }
         let room = *self.capacity.memory.initial_bytes.get_or_insert(self.machine.memory_bytes());
-        if self.is_forgetting() {
+        if self.is_purge_pending() {
             return;
         }
-        let ids = self.machine.ended_beyond(room / FINISHED_PART, u64::MAX, FORGOTTEN_MAX);
-        self.forget_ended(ids, "memory");
+        let ids = self.machine.ended_beyond(room / FINISHED_DIVISOR, u64::MAX, PURGED_MAX);
+        self.propose_purge(ids, "memory");
     }
 
-    fn make_room_on_disk(&mut self) {
+    fn purge_for_disk_space(&mut self) {
         let bytes = self.bytes_to_purge();
-        if bytes == 0 || self.is_forgetting() {
+        if bytes == 0 || self.is_purge_pending() {
             return;
         }
         let segment_bytes = self.capacity.disk.segment_bytes;
         let least = match self.are_outputs_blocked() {
-            true => segment_bytes / FINISHED_SEGMENT_PART,
+            true => segment_bytes / FINISHED_SEGMENT_DIVISOR,
             false => segment_bytes * FINISHED_SEGMENTS_KEPT,
         };
         let kept = self.machine.counts().finished_bytes.saturating_sub(bytes).max(least);
-        self.forget_ended(self.machine.finished_beyond(kept, FORGOTTEN_MAX), "disk");
+        self.propose_purge(self.machine.finished_beyond(kept, PURGED_MAX), "disk");
     }
 
     /// Returns whether a job has just had to wait, because the disks had no room for its output.
@@ -146,13 +147,13 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether the last purge is still unapplied.
-    fn is_forgetting(&self) -> bool {
-        self.capacity.memory.forgotten_at.is_some_and(|index| self.machine.applied_index() < index)
+    fn is_purge_pending(&self) -> bool {
+        self.capacity.memory.purge_index.is_some_and(|index| self.machine.applied_index() < index)
     }
 
     /// Proposes to purge these jobs. While there are spare elements, it purges those instead.
-    fn forget_ended(&mut self, ids: Vec<JobId>, scarce: &str) {
-        let spares = self.machine.oldest_spares(FORGOTTEN_MAX);
+    fn propose_purge(&mut self, ids: Vec<JobId>, scarce: &str) {
+        let spares = self.machine.oldest_spares(PURGED_MAX);
         let ids = if spares.is_empty() { ids } else { spares };
         if !ids.is_empty() {
             log::info!("low on {scarce}: purging {} completed or cancelled jobs", ids.len());
@@ -160,16 +161,16 @@ impl<W> Replica<W> {
                 true => Command::DropJob(ids),
                 false => Command::PurgeJob(ids),
             };
-            self.capacity.memory.forgotten_at = self.propose(command, self.now, Waits::Nobody);
-        } else if self.no_room().is_some() {
+            self.capacity.memory.purge_index = self.propose(command, self.now, Waits::Nobody);
+        } else if self.capacity_rejection().is_some() {
             self.advance_clock_periodically();
         }
     }
 
     /// Advances the log's clock, so that old jobs expire.
     fn advance_clock_periodically(&mut self) {
-        if self.now.0.saturating_sub(self.capacity.memory.moved_at.0) >= CLOCK_TICKS {
-            self.capacity.memory.moved_at = self.now;
+        if self.now.0.saturating_sub(self.capacity.memory.clock_advanced_at.0) >= CLOCK_TICKS {
+            self.capacity.memory.clock_advanced_at = self.now;
             self.propose(Command::Tick, self.now, Waits::Nobody);
         }
     }

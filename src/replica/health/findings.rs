@@ -8,7 +8,7 @@ use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Level, NodeId, TICK_MS, Ticks};
-use crate::wire::health::{Finding, Health, kinds, unreachable};
+use crate::wire::health::{Finding, Health, kinds, unreachable_finding};
 
 /// A finding about rejected or delayed requests lasts this long after the last one.
 const RECENT_TICKS: u64 = 5_000 / TICK_MS;
@@ -22,14 +22,14 @@ const CLOCK_ERROR_MS_MIN: u64 = 5_000;
 impl<W> Replica<W> {
     /// Returns the cluster's status with its findings. Only a leader knows all of them.
     pub(crate) fn cluster_health(&self) -> Health {
-        let mut health = Health::of(self.cluster_status());
+        let mut health = Health::from_status(self.cluster_status());
         if self.reported_commit_wait_ms().is_some() {
             health.findings.retain(|it| it.kind != kinds::NO_LEADER);
         }
         for member in self.raft.configuration().members() {
             let id = member.id;
-            let disk = [self.full_disk(id), self.slow_disk(id)];
-            health.findings.extend(self.stalled_link(id));
+            let disk = [self.full_disk_finding(id), self.slow_disk_finding(id)];
+            health.findings.extend(self.stalled_link_finding(id));
             // A node that cannot store a new term responds to no Raft message.
             if disk.iter().flatten().any(|it| it.kind == kinds::DISK_STALLED) {
                 health.findings.retain(|it| it.node != Some(id) || it.kind != kinds::UNREACHABLE);
@@ -37,20 +37,20 @@ impl<W> Replica<W> {
             let is_explained = health.findings.iter().any(|it| it.node == Some(id))
                 || disk.iter().flatten().any(|it| it.is_problem);
             let others = [
-                self.low_memory(id),
-                self.wrong_clock(id),
+                self.low_memory_finding(id),
+                self.wrong_clock_finding(id),
                 self.outdated_address(member),
-                self.absence(member).filter(|_| !is_explained),
+                self.lag_finding(member).filter(|_| !is_explained),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
         }
         health.findings.extend(self.link_findings());
         if self.leader.is_some() {
             let others = [
-                self.clock_disagreement(),
-                self.wrong_time(),
-                self.full_queue(),
-                self.saturation(),
+                self.clock_disagreement_finding(),
+                self.wrong_time_finding(),
+                self.full_queue_finding(),
+                self.saturation_finding(),
             ];
             health.findings.extend(others.into_iter().flatten());
         }
@@ -63,12 +63,12 @@ impl<W> Replica<W> {
     }
 
     /// Reports a member that lags. Without a leader, reports a member that sends no reports.
-    fn absence(&self, member: Member<'_>) -> Option<Finding> {
+    fn lag_finding(&self, member: Member<'_>) -> Option<Finding> {
         let id = member.id;
         if self.raft.leader().is_none() {
             let do_all_report = self.raft.configuration().level >= Level::RESILIENCE;
             let is_silent = do_all_report && self.condition_of(id).is_none();
-            return is_silent.then(|| unreachable(id, member.addr));
+            return is_silent.then(|| unreachable_finding(id, member.addr));
         }
         let lag_ticks = self.raft.lag_ticks(id);
         (lag_ticks > self.config.raft.liveness_ticks).then(|| {
@@ -99,8 +99,8 @@ impl<W> Replica<W> {
         Some(Finding::warning(kinds::ADDRESS_OUTDATED, Some(id), cause, &remedy))
     }
 
-    fn full_disk(&self, id: NodeId) -> Option<Finding> {
-        let room = self.room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
+    fn full_disk_finding(&self, id: NodeId) -> Option<Finding> {
+        let room = self.disk_room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
         let is_blocking_outputs = self.are_outputs_blocked() && id == self.raft.id();
         if !room.is_short() {
             let cause = "Fewer jobs run at once, because the disks could not store all the output \
@@ -141,7 +141,7 @@ impl<W> Replica<W> {
         Some(Finding::problem(kinds::DISK_FULL, Some(id), cause, &remedy))
     }
 
-    fn slow_disk(&self, id: NodeId) -> Option<Finding> {
+    fn slow_disk_finding(&self, id: NodeId) -> Option<Finding> {
         let condition = self.condition_of(id)?;
         if condition.writing_ms > self.config.raft.disk_hung_ticks * TICK_MS {
             let cause = format!(
@@ -160,33 +160,35 @@ impl<W> Replica<W> {
         })
     }
 
-    fn low_memory(&self, id: NodeId) -> Option<Finding> {
+    fn low_memory_finding(&self, id: NodeId) -> Option<Finding> {
         let is_low = self.condition_of(id).is_some_and(|it| it.is_short_of_memory)
-            || self.capacity.memory.peers.has(id, self.now);
+            || self.capacity.memory.peers.contains(id, self.now);
         is_low.then(|| {
             let own = self.exhausted_memory().filter(|_| id == self.raft.id());
             let left = own.map_or(String::new(), |memory| {
                 format!(": only {} MiB of {memory} are free", memory.free_bytes >> 20)
             });
-            let effect = if self.votes(id) { " Submits are rejected, and crons wait." } else { "" };
+            let effect =
+                if self.is_voter(id) { " Submits are rejected, and crons wait." } else { "" };
             let cause = format!("On node {id}, memory is low{left}.{effect}");
             let remedy = "Add memory, let the queue drain, or purge failed jobs.";
             Finding::problem(kinds::MEMORY_LOW, Some(id), cause, remedy)
         })
     }
 
-    fn wrong_clock(&self, id: NodeId) -> Option<Finding> {
+    fn wrong_clock_finding(&self, id: NodeId) -> Option<Finding> {
         let clock =
-            if id == self.raft.id() { self.wall } else { self.clock.reading(id, self.now)? };
+            if id == self.raft.id() { self.wall } else { self.clock.peer_clock(id, self.now)? };
         let error_ms = self.clock_error_ms(clock);
         (error_ms.unsigned_abs() >= CLOCK_ERROR_MS_MIN).then(|| {
-            let cause = format!("The clock of node {id} is {} a majority.", relative(error_ms));
+            let cause =
+                format!("The clock of node {id} is {} a majority.", format_clock_error(error_ms));
             let remedy = "Synchronize it, for example with NTP.";
             Finding::warning(kinds::CLOCK_WRONG, Some(id), cause, remedy)
         })
     }
 
-    fn clock_disagreement(&self) -> Option<Finding> {
+    fn clock_disagreement_finding(&self) -> Option<Finding> {
         let voters = self.raft.configuration().voters.len();
         let disagreement_ms = self.clock.disagreement_ms(self.wall, self.now, voters);
         (disagreement_ms >= CLOCK_ERROR_MS_MIN).then(|| {
@@ -199,13 +201,15 @@ impl<W> Replica<W> {
         })
     }
 
-    fn wrong_time(&self) -> Option<Finding> {
+    fn wrong_time_finding(&self) -> Option<Finding> {
         let error_ms = self.clock_error_ms(self.wall_time());
         if error_ms == 0 || !self.raft.own_term_applied() {
             return None;
         }
-        let cause =
-            format!("The cluster's time is {} a majority of the clocks.", relative(error_ms));
+        let cause = format!(
+            "The cluster's time is {} a majority of the clocks.",
+            format_clock_error(error_ms)
+        );
         let remedy = match self.machine.level() >= Level::RESILIENCE {
             true => "It follows them within 10 s. If they are wrong, correct them.",
             false => "Delays and crons run at half speed until all nodes are upgraded to level 8.",
@@ -213,7 +217,7 @@ impl<W> Replica<W> {
         Some(Finding::warning(kinds::TIME_WRONG, None, cause, remedy))
     }
 
-    fn full_queue(&self) -> Option<Finding> {
+    fn full_queue_finding(&self) -> Option<Finding> {
         self.is_recent(self.capacity.probed_at).then(|| {
             let mebibytes = self.machine.limits().resident_bytes_max >> 20;
             let cause = format!("The jobs fill their {mebibytes} MiB, so submits are rejected.");
@@ -223,7 +227,7 @@ impl<W> Replica<W> {
         })
     }
 
-    fn saturation(&self) -> Option<Finding> {
+    fn saturation_finding(&self) -> Option<Finding> {
         let (at, voter) = self.backlog.saturation?;
         self.is_recent(Some(at)).then(|| {
             let why = match voter {
@@ -242,7 +246,7 @@ pub(in crate::replica) fn format_rounded(ms: u64) -> String {
     format_ms(ms.saturating_add(unit / 2) / unit * unit)
 }
 
-fn relative(error_ms: i64) -> String {
+fn format_clock_error(error_ms: i64) -> String {
     let direction = if error_ms > 0 { "ahead of" } else { "behind" };
     format!("{} {direction}", format_rounded(error_ms.unsigned_abs()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::Intake;
+use crate::raft::ReceiveReport;
 use crate::replica::core::Replica;
 use crate::replica::health::format_rounded;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -24,9 +24,9 @@ const LEADER_REPORT_TICKS_MAX: u64 = 1_500 / TICK_MS;
 const RESIGNATION_PROBLEM_TICKS: u64 = 15_000 / TICK_MS;
 
 /// How long resignations and elections are remembered.
-const MEMORY_TICKS: u64 = 60_000 / TICK_MS;
+const HISTORY_TICKS: u64 = 60_000 / TICK_MS;
 
-/// This many new leaders within [`MEMORY_TICKS`] are reported.
+/// This many new leaders within [`HISTORY_TICKS`] are reported.
 const ELECTIONS_MIN: usize = 10;
 
 /// The longest round trip between voters that `docs/operations.md` allows.
@@ -62,7 +62,7 @@ impl<W> Replica<W> {
         self.raft.record_arrival(from, at, self.now);
     }
 
-    pub(super) fn watch_progress(&mut self) {
+    pub(super) fn track_progress(&mut self) {
         let (raft, links) = (&self.raft, &mut self.health.links);
         let commit_index = raft.commit_index();
         let waiting = links.uncommitted.filter(|(index, _)| *index == commit_index);
@@ -77,7 +77,7 @@ impl<W> Replica<W> {
     }
 
     /// Notes since when a link has been broken. This is part of the periodic check.
-    pub(super) fn watch_links(&mut self) {
+    pub(super) fn track_links(&mut self) {
         let since = self.health.links.broken_since.unwrap_or(self.now);
         let is_broken = !self.broken_links(&self.current_voters()).is_empty();
         self.health.links.broken_since = is_broken.then_some(since);
@@ -88,7 +88,7 @@ impl<W> Replica<W> {
     pub(super) fn own_links(&self) -> Links {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         Links {
-            unheard: voters.filter(|id| self.is_unheard(*id)).collect(),
+            unheard: voters.filter(|id| self.has_stopped_reporting(*id)).collect(),
             last_index: self.raft.last_index(),
             commit_wait_ms: self.own_commit_wait_ms(),
             resignation: self.resignation(),
@@ -97,18 +97,18 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether a node's reports have stopped arriving. Nodes before level 8 send none.
-    pub(super) fn is_unheard(&self, id: NodeId) -> bool {
+    pub(super) fn has_stopped_reporting(&self, id: NodeId) -> bool {
         let report = self.health.report_of(id, self.now);
         let silence = report.map_or(u64::MAX, |it| self.now.0 - it.received_at.0);
         id != self.raft.id()
             && silence > self.config.raft.liveness_ticks
-            && self.raft.configuration().level.max(self.announced(id)) >= Level::RESILIENCE
+            && self.raft.configuration().level.max(self.announced_level(id)) >= Level::RESILIENCE
     }
 
     pub(super) fn receive_links(&mut self, from: NodeId, condition: &Condition) {
         let Some(links) = &condition.links else { return };
         let partial = links.partial_bytes.iter().find(|(sender, _)| *sender == self.raft.id());
-        let intake = Intake {
+        let intake = ReceiveReport {
             last_index: links.last_index,
             partial_bytes: partial.map_or(0, |(_, bytes)| *bytes),
             snapshot_bytes: links.snapshot_bytes,
@@ -125,7 +125,7 @@ impl<W> Replica<W> {
     fn resignation(&self) -> Option<Resignation> {
         let (resignation, learned_at) = self.health.links.resignation?;
         let age_ms = resignation.age_ms.saturating_add((self.now.0 - learned_at.0) * TICK_MS);
-        (age_ms < MEMORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
+        (age_ms < HISTORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
     }
 
     pub(in crate::replica) fn has_resigned(&self, id: NodeId) -> bool {
@@ -170,19 +170,21 @@ impl<W> Replica<W> {
     pub(super) fn link_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         if !is_planted(Bug::StallUnreported) {
-            findings.extend([self.commit_stall(), self.recent_resignation()].into_iter().flatten());
+            findings.extend(
+                [self.commit_stall_finding(), self.resignation_finding()].into_iter().flatten(),
+            );
         }
-        findings.extend(self.frequent_elections());
-        findings.extend(self.slowest_link());
+        findings.extend(self.frequent_elections_finding());
+        findings.extend(self.slow_link_finding());
         if self.health.links.broken_since.is_some_and(|at| self.now.0 - at.0 >= BROKEN_TICKS_MIN) {
             let voters = self.current_voters();
             let broken = self.broken_links(&voters);
-            findings.extend(voters.iter().filter_map(|from| links_down(*from, &broken)));
+            findings.extend(voters.iter().filter_map(|from| links_down_finding(*from, &broken)));
         }
         findings
     }
 
-    fn commit_stall(&self) -> Option<Finding> {
+    fn commit_stall_finding(&self) -> Option<Finding> {
         let stall = format_rounded(self.commit_stall_ms()?);
         let cause =
             format!("No entry has committed for {stall}, so no job is accepted or started.");
@@ -191,7 +193,7 @@ impl<W> Replica<W> {
         Some(Finding::problem(kinds::COMMITS_STALLED, None, cause, remedy))
     }
 
-    fn recent_resignation(&self) -> Option<Finding> {
+    fn resignation_finding(&self) -> Option<Finding> {
         let Resignation { node, age_ms, .. } = self.resignation()?;
         let cause =
             format!("Node {node} stepped down, because its entries did not reach a majority.");
@@ -199,7 +201,7 @@ impl<W> Replica<W> {
         Some(Finding { is_problem: age_ms < RESIGNATION_PROBLEM_TICKS * TICK_MS, ..finding })
     }
 
-    pub(super) fn stalled_link(&self, id: NodeId) -> Option<Finding> {
+    pub(super) fn stalled_link_finding(&self, id: NodeId) -> Option<Finding> {
         self.raft.is_stalled(id).then(|| {
             let cause = format!("The entries of node {} do not reach node {id}.", self.raft.id());
             Finding::problem(kinds::LINK_STALLED, Some(id), cause, CHECK_MTU)
@@ -207,11 +209,11 @@ impl<W> Replica<W> {
     }
 
     /// Reports the longest round trip that a voter has measured to another, if it is too long.
-    fn slowest_link(&self) -> Option<Finding> {
-        let reports = self.health.reports.iter().filter(|(id, _)| self.votes(**id));
+    fn slow_link_finding(&self) -> Option<Finding> {
+        let reports = self.health.reports.iter().filter(|(id, _)| self.is_voter(**id));
         let links = reports.filter_map(|(id, it)| Some((*id, it.condition.links.as_ref()?)));
         let round_trips = links.flat_map(|(from, links)| {
-            let to_voters = links.round_trips_ms.iter().filter(|(to, _)| self.votes(*to));
+            let to_voters = links.round_trips_ms.iter().filter(|(to, _)| self.is_voter(*to));
             to_voters.map(move |(to, ms)| (*ms, from.min(*to), from.max(*to)))
         });
         let (ms, one, other) = round_trips.max().filter(|(ms, ..)| *ms > ROUND_TRIP_MS_MAX)?;
@@ -223,9 +225,9 @@ impl<W> Replica<W> {
         Some(Finding::warning(kinds::LINK_SLOW, None, cause, &remedy))
     }
 
-    fn frequent_elections(&self) -> Option<Finding> {
+    fn frequent_elections_finding(&self) -> Option<Finding> {
         let elections = self.health.links.elections.iter();
-        let count = elections.filter(|(_, at)| self.now.0 - at.0 < MEMORY_TICKS).count();
+        let count = elections.filter(|(_, at)| self.now.0 - at.0 < HISTORY_TICKS).count();
         (count >= ELECTIONS_MIN).then(|| {
             let cause = format!("There were {count} or more elections in the last minute.");
             let remedy = "Check whether the nodes are short of CPU time, or their links lose \
@@ -235,7 +237,7 @@ impl<W> Replica<W> {
     }
 }
 
-fn links_down(from: NodeId, broken: &[(NodeId, NodeId)]) -> Option<Finding> {
+fn links_down_finding(from: NodeId, broken: &[(NodeId, NodeId)]) -> Option<Finding> {
     let peers: Vec<NodeId> = broken.iter().filter(|it| it.0 == from).map(|it| it.1).collect();
     peers.first()?;
     let cause = format!(

@@ -66,11 +66,11 @@ impl<W> Replica<W> {
         if member.is_none_or(|member| member.dir.is_some_and(|known| known != dir)) {
             return;
         }
-        if self.votes(from) {
+        if self.is_voter(from) {
             self.clock.read(from, condition.wall_ms, self.now);
         }
         self.receive_links(from, &condition);
-        let was_unheard = self.votes(from) && self.is_unheard(from);
+        let was_unheard = self.is_voter(from) && self.has_stopped_reporting(from);
         let report = Report { condition, received_at: self.now, usage: self.disk_usage() };
         self.health.reports.insert(from, report);
         if was_unheard {
@@ -125,8 +125,8 @@ impl<W> Replica<W> {
 
     /// Runs the periodic check. A change of the disk's state is reported at once.
     pub(super) fn check_health(&mut self) {
-        self.watch_disk();
-        self.watch_progress();
+        self.track_disk_thresholds();
+        self.track_progress();
         let room = self.disk_room();
         let levels =
             room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
@@ -138,18 +138,18 @@ impl<W> Replica<W> {
             self.health.checked_at = Some(self.now);
             let now = self.now;
             self.health.reports.retain(|_, it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX);
-            self.watch_links();
-            self.watch_lags();
+            self.track_links();
+            self.track_lags();
             self.confirm_clock();
             self.release_entries();
             self.request_cleanup();
-            self.relieve_paused_followers();
+            self.snapshot_paused_followers();
             self.log_findings();
-            self.hand_over_if_unfit();
+            self.transfer_if_unfit();
         }
     }
 
-    fn watch_lags(&mut self) {
+    fn track_lags(&mut self) {
         let former = std::mem::take(&mut self.health.lagging_since);
         let ticks_max = self.config.raft.liveness_ticks;
         for id in self.raft.configuration().voters.iter().map(|voter| voter.id) {
@@ -192,7 +192,7 @@ impl<W> Replica<W> {
 
     /// Transfers leadership if this node's disk is slow or full, and a majority is better off. The
     /// leader applies an entry only once its own disk has it, so that disk delays every request.
-    fn hand_over_if_unfit(&mut self) {
+    fn transfer_if_unfit(&mut self) {
         let Some(leader) = &self.leader else { return };
         let sync_ms = self.raft.sync_ticks() * TICK_MS;
         let is_slow = sync_ms >= SLOW_SYNC_MS;

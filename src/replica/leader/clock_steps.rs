@@ -109,7 +109,7 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a job that would start early, because wall time is ahead of the clocks.
-    pub(in crate::replica) fn too_early(&self, job: &NewJob) -> Option<Refusal> {
+    pub(in crate::replica) fn early_start_rejection(&self, job: &NewJob) -> Option<Refusal> {
         let at_ms = job.options.as_ref()?.at_ms?;
         let now = self.wall_time();
         let ahead_ms = u64::try_from(self.clock_error_ms(now)).ok()?;
@@ -124,7 +124,7 @@ impl<W> Replica<W> {
     }
 
     /// Proposes a new offset once a majority of the clocks has contradicted wall time long enough.
-    pub(super) fn follow_clocks(&mut self) {
+    pub(super) fn propose_clock_offset(&mut self) {
         if self.machine.level() < Level::RESILIENCE || self.pending_offset().is_some() {
             return;
         }
@@ -169,7 +169,8 @@ impl<W> Replica<W> {
         let crons: Vec<_> = crons.take(CRONS_PER_TURN_MAX).collect();
         let cursor = crons.get(CRONS_PER_TURN_MAX - 1).map(|cron| cron.new.name.clone());
         let now = self.wall_time();
-        let moves: Vec<_> = crons.iter().filter_map(|cron| self.correction_of(cron, now)).collect();
+        let moves: Vec<_> =
+            crons.iter().filter_map(|cron| self.cron_correction(cron, now)).collect();
         let index = match moves.is_empty() {
             true => Some(Index(0)),
             false => self.propose(Command::MoveCrons(moves), self.now, Waits::Nobody),
@@ -184,7 +185,7 @@ impl<W> Replica<W> {
         false
     }
 
-    fn correction_of(&self, cron: &Cron, now: Millis) -> Option<CronMove> {
+    fn cron_correction(&self, cron: &Cron, now: Millis) -> Option<CronMove> {
         let after = |at| self.slot_after(cron, at, at).flatten();
         let (from_ms, first) = (cron.next_ms?, after(now)?);
         let has_run =

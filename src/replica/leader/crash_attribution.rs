@@ -24,7 +24,7 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     if !is_live || machine.level() >= Level::RESILIENCE {
         return None;
     }
-    let crash = Crash::of(machine, start);
+    let crash = Crash::from_worker(machine, start);
     let may_release = |id| machine.job(id).is_some_and(|job| crash.blame(job) == Blame::Spared);
     let held = start.running.iter().map(|(fence, id)| (*id, *fence));
     let jobs: Vec<_> = held.filter(|(id, _)| may_release(*id)).collect();
@@ -43,7 +43,7 @@ pub fn deaths_of(job: &Job) -> Deaths {
 
 impl<W> Replica<W> {
     /// After a worker crashes, releases the jobs that probably did not cause the crash.
-    pub(super) fn spare(&mut self, worker: &WorkerId, incarnation: Incarnation) {
+    pub(super) fn release_non_suspects(&mut self, worker: &WorkerId, incarnation: Incarnation) {
         let Some(release) = spared(&self.machine, worker, incarnation) else { return };
         log::info!(
             "{worker} crashed while running jobs that were also running in earlier crashes, so its \
@@ -55,7 +55,7 @@ impl<W> Replica<W> {
 
     /// Calls `spare` for the previous incarnation when a worker registers again. Does nothing if
     /// the worker has not crashed: it has stopped its jobs itself, or has kept some.
-    pub(in crate::replica) fn release_non_suspects_of_former(
+    pub(in crate::replica) fn release_previous_non_suspects(
         &mut self,
         new: &Registration,
         has_kept: bool,
@@ -69,7 +69,7 @@ impl<W> Replica<W> {
             if let Some(leader) = &mut self.leader {
                 leader.liveness.distrust(&new.worker);
             }
-            self.spare(&new.worker, former);
+            self.release_non_suspects(&new.worker, former);
         }
     }
 }

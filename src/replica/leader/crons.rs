@@ -38,29 +38,29 @@ impl<W> Replica<W> {
         arrived: Ticks,
     ) {
         if let Some(fault) = cron.fault() {
-            return self.refuse(waiter, Refusal::invalid(fault));
+            return self.reject(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        if let Some(refusal) = self.below_level(cron.level(&placing)) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = self.level_rejection(cron.level(&placing)) {
+            return self.reject(waiter, refusal);
         }
         let Some(zone) = self.zones.zone(&cron.tz) else {
             let text = format!("unknown time zone `{}`: use a name like Europe/Berlin", cron.tz);
-            return self.refuse(waiter, Refusal::invalid(text));
+            return self.reject(waiter, Refusal::invalid(text));
         };
         let now = self.wall_time();
         let next_ms = Spec::parse(&cron.spec).ok().and_then(|it| following(&it, &zone, now, now));
         if next_ms.is_none() {
             let text = format!("`{}` does not match any time in the next forty years", cron.spec);
-            return self.refuse(waiter, Refusal::invalid(text));
+            return self.reject(waiter, Refusal::invalid(text));
         }
         let (known, replace) = (self.machine.crons().get(&cron.name), placing.replace);
         let grows = known.is_none_or(|known| replace && cron.memory() > known.new.memory());
-        if let Some(refusal) = self.no_room().filter(|_| grows) {
-            return self.refuse(waiter, refusal);
+        if let Some(refusal) = self.capacity_rejection().filter(|_| grows) {
+            return self.reject(waiter, refusal);
         }
         let add = AddCron { cron: Arc::new(cron), next_ms, placing };
-        self.propose_next(Command::AddCron(add), arrived, Waits::Whole { waiter });
+        self.propose_after_drafts(Command::AddCron(add), arrived, Waits::Whole { waiter });
         if let Some(leader) = self.leader.as_mut().filter(|_| replace) {
             leader.cron_replaced_index = Some(self.raft.last_index());
         }
@@ -85,7 +85,7 @@ impl<W> Replica<W> {
             let text = "this leader has not caught up with its log yet; retry in a moment";
             let refusal = Refusal::unavailable(text);
             let retry_after_ms = Some(RETRY_AFTER_MS);
-            return self.refuse(waiter, Refusal { retry_after_ms, ..refusal });
+            return self.reject(waiter, Refusal { retry_after_ms, ..refusal });
         }
         let known = self.machine.crons().get(&name);
         let next_ms = match change {
@@ -93,7 +93,7 @@ impl<W> Replica<W> {
                 Some(Some(next_ms)) => next_ms,
                 Some(None) => {
                     let text = "the leader does not know the time zone of this cron";
-                    return self.refuse(waiter, Refusal::new(Code::FailedPrecondition, text));
+                    return self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
                 }
                 None => None,
             },
@@ -101,14 +101,14 @@ impl<W> Replica<W> {
         };
         if let CronChange::Trigger(id) = change
             && !self.machine.is_known(id)
-            && let Some(refusal) = self.no_room()
+            && let Some(refusal) = self.capacity_rejection()
         {
-            return self.refuse(waiter, refusal);
+            return self.reject(waiter, refusal);
         }
         // Propose the change even for an unknown cron, because an unapplied entry may add that
         // cron. If no entry adds the cron, the state machine rejects the change.
         let command = Command::ChangeCron(name, change, next_ms);
-        self.propose_next(command, arrived, Waits::Cron { waiter, change });
+        self.propose_after_drafts(command, arrived, Waits::Cron { waiter, change });
     }
 
     /// Fires the slots whose time has come. Waits until the previous `FireCron` entry is applied,
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
             return;
         }
         // A memory or disk shortage delays slots, just as the absence of a leader does.
-        if self.no_room().is_some() {
+        if self.capacity_rejection().is_some() {
             return;
         }
         let now = self.wall_time();
@@ -139,7 +139,7 @@ impl<W> Replica<W> {
             let Some(next_ms) = self.slot_after(cron, slot_ms, after) else { continue };
             bytes = bytes.saturating_add(cron.new.body.len());
             let (name, created) = (cron.new.name.clone(), cron.created);
-            let left_out = self.left_out(cron, slot_ms, after);
+            let left_out = self.count_missed_slots(cron, slot_ms, after);
             counted += left_out.unwrap_or_default();
             fires.push(CronFire { name, created, slot_ms, next_ms, left_out });
         }
@@ -165,7 +165,7 @@ impl<W> Replica<W> {
 
     /// Counts the slots after `slot`, up to `until`. Returns `None` if there are no such slots, or
     /// if the feature level is too low.
-    fn left_out(&self, cron: &Cron, slot: Millis, until: Millis) -> Option<u32> {
+    fn count_missed_slots(&self, cron: &Cron, slot: Millis, until: Millis) -> Option<u32> {
         if until <= slot || self.machine.level() < Level::CORRECTIONS {
             return None;
         }
@@ -194,7 +194,10 @@ pub(in crate::replica) fn list_crons(machine: &Machine, filter: &CronFilter) -> 
 }
 
 /// Converts the outcome of a cron change into a response.
-pub(in crate::replica) fn changed(change: CronChange, outcome: &CronChangeOutcome) -> Reply {
+pub(in crate::replica) fn cron_change_reply(
+    change: CronChange,
+    outcome: &CronChangeOutcome,
+) -> Reply {
     match outcome {
         CronChangeOutcome::Changed { next_ms } => {
             let job = match change {

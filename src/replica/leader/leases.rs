@@ -66,7 +66,7 @@ pub(in crate::replica) struct PendingLeases {
 }
 
 impl PendingLeases {
-    pub(in crate::replica) fn note_successor(
+    pub(in crate::replica) fn record_successor(
         &mut self,
         worker: WorkerId,
         incarnation: Incarnation,

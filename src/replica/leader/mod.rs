@@ -23,7 +23,7 @@ use crate::replica::leader::refill::Refills;
 use crate::replica::leader::throttle::Throttle;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
-use crate::replica::membership::level::LevelRise;
+use crate::replica::membership::level::LevelUpgrade;
 use crate::types::{Index, Term, Ticks};
 
 /// The state that exists only while this node is the leader. It is reset in each term.
@@ -60,7 +60,7 @@ pub(super) struct LeaderState {
     pub(super) output_blocked_at: Option<Ticks>,
     /// When this leader last tried to hand over because of its own disk.
     pub(super) handed_over_at: Option<Ticks>,
-    pub(super) level_rise: LevelRise,
+    pub(super) level_upgrade: LevelUpgrade,
     pub(super) member_checks: MemberChecks,
     pub(super) throttle: Throttle,
     /// The term of the previous leader, until its [`Liveness::silent_workers`] have arrived.
@@ -88,7 +88,7 @@ impl PendingAssignments {
         self.by_index.insert(index, pairs);
     }
 
-    pub(super) fn applied(&mut self, index: Index) {
+    pub(super) fn remove_applied(&mut self, index: Index) {
         if let Some(pairs) = self.by_index.remove(&index) {
             self.all.remove(&pairs);
         }

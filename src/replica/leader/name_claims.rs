@@ -31,7 +31,7 @@ const RETURN_TICKS: u64 = 10_000 / TICK_MS;
 pub(in crate::replica) struct NameClaims(BTreeMap<(WorkerId, Incarnation), Ticks>);
 
 impl NameClaims {
-    fn since(&mut self, new: &Registration, now: Ticks) -> Ticks {
+    fn first_seen(&mut self, new: &Registration, now: Ticks) -> Ticks {
         if self.0.len() >= CLAIMS_MAX {
             self.0.clear();
         }
@@ -44,7 +44,7 @@ impl NameClaims {
 
 impl<W> Replica<W> {
     /// Returns the rejection of a registration that would displace another process.
-    pub(in crate::replica) fn protect_name(
+    pub(in crate::replica) fn name_conflict_rejection(
         &mut self,
         new: &Registration,
         process: Option<ProcessId>,
@@ -65,12 +65,12 @@ impl<W> Replica<W> {
             && self.machine.is_succeeded_by(new)
             && self.machine.level() >= Level::PLACEMENT;
         let leader = self.leader.as_mut().filter(|_| is_rival)?;
-        let since = leader.name_claims.since(new, now);
+        let since = leader.name_claims.first_seen(new, now);
         if is_lost && now.0 >= since.0 + RETURN_TICKS {
             return None;
         }
         // A dead holder's last heartbeats may still have been on their way.
-        let heard_at = leader.liveness.heard_at(name).filter(|_| !is_lost);
+        let heard_at = leader.liveness.last_heartbeat_at(name).filter(|_| !is_lost);
         Some(if heard_at.is_some_and(|at| at.0 >= since.0 + LOST_TICKS) {
             let text = format!(
                 "another worker named {name} is running: give this one its own --name, or stop \

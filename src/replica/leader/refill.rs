@@ -61,7 +61,7 @@ impl Refills {
 
     /// Records how a new entry may change which job is next.
     #[expect(clippy::wildcard_enum_match_arm, reason = "an unknown command prevents refills")]
-    pub(in crate::replica) fn proposed(&mut self, index: Index, command: &Command) {
+    pub(in crate::replica) fn record_proposed(&mut self, index: Index, command: &Command) {
         match command {
             Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
                 for job in jobs {
@@ -81,7 +81,7 @@ impl Refills {
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
             Command::ReportAttempts(all) if all.iter().all(|it| it.next == NextStep::Usual) => {}
-            Command::By(_, command) => self.proposed(index, command),
+            Command::By(_, command) => self.record_proposed(index, command),
             _ => self.reordered = index,
         }
     }
@@ -91,7 +91,7 @@ impl Refills {
         self.submitted.iter().skip(usize::from(priority) + 1).any(|last| *last > applied)
     }
 
-    pub(in crate::replica) fn applied(&mut self, index: Index) {
+    pub(in crate::replica) fn remove_applied(&mut self, index: Index) {
         while self.updates.pop_front_if(|(at, _)| *at <= index).is_some() {}
     }
 }

@@ -47,7 +47,7 @@ type IsAvailable<'a> = dyn Fn(&WorkerId, Incarnation) -> bool + 'a;
 
 impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
-    pub(in crate::replica) fn follow_leadership(&mut self) {
+    pub(in crate::replica) fn sync_leader_state(&mut self) {
         self.update_clock_offset();
         self.deadlines.observe(self.log_time(), self.now);
         self.lease_timers.observe(&self.machine, self.now);
@@ -65,7 +65,7 @@ impl<W> Replica<W> {
             self.deadlines.begin_term(self.now);
             self.rates.begin_own_term(term);
             self.clock.observe(self.machine.now(), self.now);
-            if let Err(error) = self.name_cluster() {
+            if let Err(error) = self.initialize_cluster() {
                 log::debug!("cannot assign the cluster id yet: {error}");
             }
         }
@@ -74,7 +74,7 @@ impl<W> Replica<W> {
     /// Does the leader's work for one turn. A new leader first waits until it has applied an entry
     /// of its own term. The leader acknowledges no heartbeat during that wait, so every worker's
     /// lease starts when the wait ends.
-    pub(in crate::replica) fn lead(&mut self) {
+    pub(in crate::replica) fn run_leader_tasks(&mut self) {
         let lease_now = self.lease_clock();
         let Some(leader) = self.leader.as_mut().filter(|_| self.raft.own_term_applied()) else {
             return;
@@ -87,27 +87,27 @@ impl<W> Replica<W> {
             leader.liveness.fresh_window(&self.machine, Ticks(lease_now.0.saturating_add(grace)));
             self.cluster.has_seen_leader = true;
         }
-        self.take_handover(lease_now);
+        self.apply_handover(lease_now);
         self.complete_configuration();
         self.raise_level();
         self.check_members();
-        self.follow_clocks();
-        self.judge();
+        self.propose_clock_offset();
+        self.expire_workers();
         self.schedule_jobs();
         self.fire_crons();
-        self.make_room();
+        self.purge_for_space();
         self.pause_full_followers();
-        self.move_clock();
+        self.advance_log_clock();
     }
 
     /// Lets the leases of silent workers continue where the previous leader left them. Otherwise,
     /// frequent elections would keep a dead worker alive.
-    fn take_handover(&mut self, lease_now: Ticks) {
+    fn apply_handover(&mut self, lease_now: Ticks) {
         let term = self.leader.as_ref().and_then(|leader| leader.awaited_handover);
         let handover = term.and_then(|term| self.handover_of(term)).cloned();
         if let Some((leader, handover)) = self.leader.as_mut().zip(handover) {
             leader.awaited_handover = None;
-            leader.liveness.continue_silence(&handover.silent_ms, lease_now);
+            leader.liveness.inherit_lease_ages(&handover.silent_ms, lease_now);
         }
     }
 
@@ -143,7 +143,7 @@ impl<W> Replica<W> {
         let mut memory = std::mem::take(&mut leader.scheduler);
         let Some(leader) = &self.leader else { return Vec::new() };
         let is_available =
-            |worker: &WorkerId, incarnation| self.takes_jobs(leader, worker, incarnation);
+            |worker: &WorkerId, incarnation| self.accepts_jobs(leader, worker, incarnation);
         let pairs = choose(&self.machine, &is_available, &leader.assignments.all, &mut memory);
         if let Some(leader) = &mut self.leader {
             leader.scheduler = memory;
@@ -167,7 +167,7 @@ impl<W> Replica<W> {
     /// send the submit and the assignment together. Returns no pairs unless every job gets a
     /// worker. Also returns no pairs if an unapplied entry could change the order of jobs or the
     /// set of free workers.
-    pub(in crate::replica) fn placed(&mut self, jobs: &[NewJob]) -> Vec<Pair> {
+    pub(in crate::replica) fn place_jobs(&mut self, jobs: &[NewJob]) -> Vec<Pair> {
         let Some(leader) = &self.leader else { return Vec::new() };
         let last = self.raft.last_index();
         let is_calm = last == self.machine.applied_index() || last == leader.placed_index;
@@ -188,7 +188,7 @@ impl<W> Replica<W> {
 
     /// Returns whether a worker may be assigned jobs. The built-in worker of a removed node gets no
     /// jobs.
-    fn takes_jobs(
+    fn accepts_jobs(
         &self,
         leader: &LeaderState,
         worker: &WorkerId,
@@ -210,7 +210,7 @@ impl<W> Replica<W> {
     }
 
     /// Advances the log clock if a timer has expired and no other entry is in flight.
-    fn move_clock(&mut self) {
+    fn advance_log_clock(&mut self) {
         if self.raft.last_index() > self.machine.applied_index() {
             return;
         }
@@ -225,7 +225,8 @@ impl<W> Replica<W> {
         let horizon = || Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
         let is_cron_due = || {
             let horizon = self.machine.calendar().to_wall(horizon());
-            self.machine.crons().due(horizon).next().is_some() && self.no_room().is_none()
+            self.machine.crons().due(horizon).next().is_some()
+                && self.capacity_rejection().is_none()
         };
         self.machine.next_wake_ms().is_some_and(|at| at <= horizon())
             || self.machine.crons().has_slots() && is_cron_due()
@@ -241,7 +242,7 @@ impl<W> Replica<W> {
 
     /// Expires workers and attempts. This method scans all workers, so it runs only every
     /// [`LEASE_CHECK_TICKS`].
-    fn judge(&mut self) {
+    fn expire_workers(&mut self) {
         let (now, lease_now) = (self.now, self.lease_clock());
         let Some(leader) = &mut self.leader else { return };
         if leader.leases_checked_at.is_some_and(|at| now.0.saturating_sub(at.0) < LEASE_CHECK_TICKS)
@@ -256,7 +257,7 @@ impl<W> Replica<W> {
             return;
         }
         for (worker, incarnation) in &lost {
-            self.spare(worker, *incarnation);
+            self.release_non_suspects(worker, *incarnation);
         }
         let index = self.propose(Command::WorkerLost(lost.clone()), now, Waits::Nobody);
         let Some(leader) = &mut self.leader else { return };

@@ -20,10 +20,10 @@ const LIMITED_TICKS: u64 = 3 * FREE_TICKS;
 
 /// Limited writes get at least this fraction of their free rate. A voter that stores less than this
 /// fraction of the log could not catch up, so it slows nothing down.
-const LEAST_PART: u64 = 3;
+const RATE_FLOOR_DIVISOR: u64 = 3;
 
 /// A limit is pointless if the writes that can wait are less than this fraction of the log.
-const ADMITTED_PART: u64 = 8;
+const ADMITTED_DIVISOR: u64 = 8;
 
 /// Unused allowance is kept for at most this long.
 const BURST_TICKS: u64 = 250 / TICK_MS;
@@ -50,7 +50,7 @@ struct Limit {
 
 impl Throttle {
     /// Returns the voter for which writes have to wait now.
-    pub(in crate::replica) fn waits_for(&self) -> Option<NodeId> {
+    pub(in crate::replica) fn blocking_voter(&self) -> Option<NodeId> {
         self.limit.filter(|limit| limit.allowance_bytes < 0).map(|limit| limit.voter)
     }
 
@@ -88,7 +88,7 @@ impl Throttle {
     fn needed_limit(&self, raft: &Raft, now: Ticks) -> Option<Limit> {
         let can_gain = |(_, stored): &(NodeId, u64)| {
             let committed = raft.committed_bytes_per_s();
-            (committed / LEAST_PART..committed.saturating_mul(2)).contains(stored)
+            (committed / RATE_FLOOR_DIVISOR..committed.saturating_mul(2)).contains(stored)
         };
         let (voter, _) = raft.lagging_voters().filter(can_gain).min_by_key(|(_, rate)| *rate)?;
         let limit = Limit {
@@ -97,7 +97,8 @@ impl Throttle {
             committed_bytes_per_s: raft.committed_bytes_per_s(),
             allowance_bytes: 0,
         };
-        Some(limit).filter(|it| it.admitted_bytes_per_s > it.committed_bytes_per_s / ADMITTED_PART)
+        Some(limit)
+            .filter(|it| it.admitted_bytes_per_s > it.committed_bytes_per_s / ADMITTED_DIVISOR)
     }
 }
 
@@ -113,7 +114,7 @@ impl Limit {
         }
         // The admitted writes lead to the other entries, so both shrink by the same factor.
         let free = u128::from(self.admitted_bytes_per_s);
-        let bytes_per_s = (free * wanted / committed).max(free / u128::from(LEAST_PART));
+        let bytes_per_s = (free * wanted / committed).max(free / u128::from(RATE_FLOOR_DIVISOR));
         let bytes_in = |ticks: u64| {
             let bytes = (bytes_per_s * u128::from(ticks * TICK_MS)).div_ceil(1000);
             i64::try_from(bytes).unwrap_or(i64::MAX)

@@ -35,9 +35,9 @@ struct WorkerLease {
     incarnation: Incarnation,
     /// When the lease was last renewed. A heartbeat or a registration renews the lease, and so can
     /// the leader itself.
-    at: Ticks,
+    renewed_at: Ticks,
     /// When the worker itself last renewed the lease.
-    heard_at: Option<Ticks>,
+    last_heartbeat_at: Option<Ticks>,
     /// Set if the worker has contacted this leader, and so may be assigned jobs.
     has_contacted: bool,
     /// Set while the lease rests only on this leader's election.
@@ -49,11 +49,11 @@ struct WorkerLease {
 }
 
 impl WorkerLease {
-    fn new(incarnation: Incarnation, at: Ticks) -> Self {
+    fn new(incarnation: Incarnation, renewed_at: Ticks) -> Self {
         Self {
             incarnation,
-            at,
-            heard_at: None,
+            renewed_at,
+            last_heartbeat_at: None,
             has_contacted: false,
             is_presumed: false,
             draining: false,
@@ -84,9 +84,9 @@ impl Liveness {
             let presumed =
                 WorkerLease { is_presumed: true, ..WorkerLease::new(worker.incarnation, now) };
             let lease = self.leases.entry(worker.id.clone()).or_insert(presumed);
-            lease.at = match is_planted(Bug::LostWithoutGrace) {
+            lease.renewed_at = match is_planted(Bug::LostWithoutGrace) {
                 true => Ticks(now.0.saturating_sub(LOST_TICKS)),
-                false => Ticks(now.0.max(lease.at.0)),
+                false => Ticks(now.0.max(lease.renewed_at.0)),
             };
         }
     }
@@ -97,7 +97,7 @@ impl Liveness {
         let mut bytes = 0;
         let mut silent = Vec::new();
         for (id, lease) in &self.leases {
-            let ticks = now.0.saturating_sub(lease.at.0);
+            let ticks = now.0.saturating_sub(lease.renewed_at.0);
             if lease.is_presumed || ticks >= DOUBTED_TICKS {
                 bytes += id.as_str().len() + HANDOVER_ITEM_BYTES;
                 if bytes > HANDOVER_BYTES_MAX {
@@ -112,7 +112,7 @@ impl Liveness {
     /// Shortens the leases of the previous leader's [`Self::silent_workers`], unless they have
     /// contacted this leader. The silence counts back from `now`, and not from the election,
     /// because a partitioned leader measures it after its successor has started.
-    pub(super) fn continue_silence(
+    pub(super) fn inherit_lease_ages(
         &mut self,
         silent_ms: &[(WorkerId, Incarnation, u64)],
         now: Ticks,
@@ -121,7 +121,7 @@ impl Liveness {
             let is_silent =
                 |it: &&mut WorkerLease| it.is_presumed && it.incarnation == *incarnation;
             if let Some(lease) = self.leases.get_mut(id).filter(is_silent) {
-                lease.at = lease.at.min(Ticks(now.0.saturating_sub(ms / TICK_MS)));
+                lease.renewed_at = lease.renewed_at.min(Ticks(now.0.saturating_sub(ms / TICK_MS)));
             }
         }
     }
@@ -136,13 +136,13 @@ impl Liveness {
     ) {
         match self.leases.get_mut(worker) {
             Some(lease) if lease.incarnation == incarnation => {
-                (lease.at, lease.heard_at) = (now, Some(now));
+                (lease.renewed_at, lease.last_heartbeat_at) = (now, Some(now));
                 (lease.has_contacted, lease.is_presumed) = (true, false);
                 lease.draining = draining;
             }
             Some(_) | None => {
                 let lease = WorkerLease {
-                    heard_at: Some(now),
+                    last_heartbeat_at: Some(now),
                     has_contacted: true,
                     draining,
                     ..WorkerLease::new(incarnation, now)
@@ -153,8 +153,8 @@ impl Liveness {
     }
 
     /// Returns when this leader last received a heartbeat or a registration of a worker.
-    pub(super) fn heard_at(&self, worker: &WorkerId) -> Option<Ticks> {
-        self.leases.get(worker)?.heard_at
+    pub(super) fn last_heartbeat_at(&self, worker: &WorkerId) -> Option<Ticks> {
+        self.leases.get(worker)?.last_heartbeat_at
     }
 
     /// Suspends assignments to a worker until its next heartbeat, because a new incarnation is
@@ -171,7 +171,7 @@ impl Liveness {
             lease.incarnation == incarnation
                 && lease.has_contacted
                 && !lease.draining
-                && now.0.saturating_sub(lease.at.0) < DOUBTED_TICKS
+                && now.0.saturating_sub(lease.renewed_at.0) < DOUBTED_TICKS
         })
     }
 
@@ -184,7 +184,8 @@ impl Liveness {
         incarnation: Incarnation,
         now: Ticks,
     ) -> bool {
-        let is_due = |it: &WorkerLease| ON_SCHEDULE_TICKS.contains(&now.0.saturating_sub(it.at.0));
+        let is_due =
+            |it: &WorkerLease| ON_SCHEDULE_TICKS.contains(&now.0.saturating_sub(it.renewed_at.0));
         self.takes_jobs(worker, incarnation, now) && self.leases.get(worker).is_some_and(is_due)
     }
 
@@ -215,7 +216,7 @@ impl Liveness {
                 continue;
             }
             let waits = |since: Ticks, ticks: u64| now.0.saturating_sub(since.0) < ticks;
-            if !waits(lease.at, LOST_TICKS) && !lease.is_loss_proposed {
+            if !waits(lease.renewed_at, LOST_TICKS) && !lease.is_loss_proposed {
                 if !lost.is_empty() && jobs + worker.running.len() > jobs_max {
                     continue;
                 }
@@ -279,7 +280,7 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    fn presumed(worker: &WorkerId, elected_at: u64) -> Liveness {
+    fn presumed_liveness(worker: &WorkerId, elected_at: u64) -> Liveness {
         let lease = WorkerLease::new(Incarnation(7), Ticks(elected_at));
         Liveness { leases: [(worker.clone(), WorkerLease { is_presumed: true, ..lease })].into() }
     }
@@ -287,27 +288,27 @@ mod tests {
     #[test]
     fn silence_adds_up_over_terms() {
         let worker = WorkerId::new("w").unwrap();
-        let silent = presumed(&worker, 1000).silent_workers(Ticks(1100));
-        let mut next = presumed(&worker, 5000);
-        next.continue_silence(&silent, Ticks(5000));
+        let silent = presumed_liveness(&worker, 1000).silent_workers(Ticks(1100));
+        let mut next = presumed_liveness(&worker, 5000);
+        next.inherit_lease_ages(&silent, Ticks(5000));
         assert_eq!(next.silent_workers(Ticks(5120)), [(worker, Incarnation(7), 2200)]);
     }
 
     #[test]
     fn late_handover_does_not_count_the_overlap_twice() {
         let worker = WorkerId::new("w").unwrap();
-        let mut next = presumed(&worker, 1115);
-        next.continue_silence(&[(worker.clone(), Incarnation(7), 1550)], Ticks(1200));
+        let mut next = presumed_liveness(&worker, 1115);
+        next.inherit_lease_ages(&[(worker.clone(), Incarnation(7), 1550)], Ticks(1200));
         assert_eq!(next.silent_workers(Ticks(1200)), [(worker, Incarnation(7), 1550)]);
     }
 
     #[test]
     fn handover_spares_a_worker_that_has_contacted_this_leader() {
         let worker = WorkerId::new("w").unwrap();
-        let mut next = presumed(&worker, 1000);
+        let mut next = presumed_liveness(&worker, 1000);
         next.hear(&worker, Incarnation(7), false, Ticks(1010));
         next.distrust(&worker);
-        next.continue_silence(&[(worker, Incarnation(7), 2900)], Ticks(1020));
+        next.inherit_lease_ages(&[(worker, Incarnation(7), 2900)], Ticks(1020));
         assert_eq!(next.silent_workers(Ticks(1100)), []);
     }
 

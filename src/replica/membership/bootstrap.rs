@@ -72,9 +72,9 @@ fn is_due(at: &mut Option<Ticks>, now: Ticks, first: u64, again: u64) -> bool {
 }
 
 impl<W> Replica<W> {
-    pub(in crate::replica) fn meet(&mut self, who: NodeId, met: Met) {
-        self.note_level(who, &met);
-        self.note_addresses(&met);
+    pub(in crate::replica) fn record_peer(&mut self, who: NodeId, met: Met) {
+        self.record_peer_level(who, &met);
+        self.record_addresses(&met);
         if self.raft.founding().is_none() {
             return;
         }
@@ -131,11 +131,11 @@ impl<W> Replica<W> {
             && !founding.unheard.is_empty()
             && is_due(waiting_at, now, WAITING_TICKS, WAITING_TICKS)
         {
-            log::info!("{}", self.waiting(&founding));
+            log::info!("{}", self.waiting_message(&founding));
         }
     }
 
-    fn waiting(&self, founding: &FoundingStatus) -> String {
+    fn waiting_message(&self, founding: &FoundingStatus) -> String {
         let unheard: Vec<String> =
             founding.unheard.iter().map(|id| format!("node {id} at {}", self.addr(*id))).collect();
         let seconds = (founding.ticks_left * TICK_MS).div_ceil(1000);
@@ -192,7 +192,7 @@ impl<W> Replica<W> {
     /// These entries precede all other proposals. If a node has any job, it therefore also knows
     /// the cluster id. The node also knows which members must not vote with an empty directory. The
     /// limits precede the id in the log, so that a cluster with an id always has limits.
-    pub(in crate::replica) fn name_cluster(&mut self) -> Result<(), ProposeError> {
+    pub(in crate::replica) fn initialize_cluster(&mut self) -> Result<(), ProposeError> {
         if self.raft.role() != Role::Leader || !self.raft.configuration().cluster.is_unknown() {
             return Ok(());
         }

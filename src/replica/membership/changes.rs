@@ -41,8 +41,8 @@ impl<W> Replica<W> {
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         match self.propose_change(change) {
-            Err(refusal) => self.refuse(waiter, refusal),
-            Ok(done) if !done.changed => self.answer(waiter, Reply::MembersChanged(done)),
+            Err(refusal) => self.reject(waiter, refusal),
+            Ok(done) if !done.changed => self.respond(waiter, Reply::MembersChanged(done)),
             Ok(done) => {
                 let (index, term) = (self.raft.last_index(), self.raft.term());
                 self.waiters.add(index, term, arrived, Waits::Members { waiter, done });
@@ -52,11 +52,11 @@ impl<W> Replica<W> {
 
     fn propose_change(&mut self, change: &MemberChange) -> Result<MembersChanged, Refusal> {
         if !self.raft.may_change_members() {
-            return Err(self.not_proposed(&ProposeError::Reconfiguring));
+            return Err(self.proposal_error(&ProposeError::Reconfiguring));
         }
         let peers = self.raft.status().peers;
         let (id, next) = decide(self.raft.configuration(), change, &|id| self.health(id, &peers))?;
-        if let Some(refusal) = self.below_level(Level::MEMBERS) {
+        if let Some(refusal) = self.level_rejection(Level::MEMBERS) {
             let rises = self.raise_level_early(id, &peers);
             return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
         }
@@ -72,7 +72,7 @@ impl<W> Replica<W> {
         if changed {
             let data = vec![configuration::encode(&next)];
             let proposed = self.raft.propose(EntryKind::Configuration, data);
-            proposed.map_err(|error| self.not_proposed(&error))?;
+            proposed.map_err(|error| self.proposal_error(&error))?;
             match change {
                 MemberChange::Remove(_) => log::info!("node {id} is removed"),
                 MemberChange::Join(new) if new.replace => {
@@ -92,7 +92,8 @@ impl<W> Replica<W> {
         let health = |id| self.health(id, peers);
         let is_member = self.raft.configuration().member(id).is_some();
         let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
-        let older = self.other_members().filter(|other| self.announced(*other) < Level::MEMBERS);
+        let older =
+            self.other_members().filter(|other| self.announced_level(*other) < Level::MEMBERS);
         let older: Vec<Health> = older.map(health).collect();
         let may_be_left = |it: &Health| is_lost && matches!(it, Health::Gone | Health::Unsure);
         if self.is_level_held() || !older.iter().all(may_be_left) {
@@ -178,7 +179,7 @@ impl<W> Replica<W> {
         {
             log::info!("node {id} has caught up, and is now a voter");
         }
-        if let Some((id, addr)) = self.moved()
+        if let Some((id, addr)) = self.moved_member()
             && self.propose_configuration(|next| next.set_address(id, &addr))
         {
             log::info!("node {id} has moved to {addr}");
@@ -187,7 +188,7 @@ impl<W> Replica<W> {
 
     /// Finds a member that advertises a new address and was reached at that address. If the cluster
     /// has only one member, advertising the address is enough.
-    fn moved(&self) -> Option<(NodeId, String)> {
+    fn moved_member(&self) -> Option<(NodeId, String)> {
         let known = self.raft.configuration();
         let is_alone = known.members().count() == 1;
         known.members().find_map(|member| {

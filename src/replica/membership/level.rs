@@ -24,7 +24,7 @@ const STEADY_TICKS: u64 = 10_000 / TICK_MS;
 const CHECK_TICKS: u64 = 100 / TICK_MS;
 
 #[derive(Debug, Default)]
-pub(in crate::replica) struct LevelRise {
+pub(in crate::replica) struct LevelUpgrade {
     checked_at: Option<Ticks>,
     /// When all nodes began to support the next level.
     steady_since: Option<Ticks>,
@@ -50,7 +50,7 @@ pub fn pass(machine: &mut Machine, entry: &Entry) -> Option<Configuration> {
 }
 
 impl<W> Replica<W> {
-    pub(super) fn note_level(&mut self, who: NodeId, met: &Met) {
+    pub(super) fn record_peer_level(&mut self, who: NodeId, met: &Met) {
         if let Some(level_max) = met.level_max {
             let facts = self.cluster.peers.entry(who).or_default();
             facts.level_max = level_max;
@@ -59,7 +59,7 @@ impl<W> Replica<W> {
     }
 
     /// Forgets a disconnected node's level, because the node may return with another version.
-    pub(in crate::replica) fn forget_level(&mut self, who: NodeId) {
+    pub(in crate::replica) fn clear_peer_level(&mut self, who: NodeId) {
         if let Some(facts) = self.cluster.peers.get_mut(&who) {
             facts.level_max = Level::FIRST;
         }
@@ -67,7 +67,7 @@ impl<W> Replica<W> {
 
     /// Returns the highest level that all nodes have announced. A new cluster starts at this level.
     pub(super) fn level_of_new_cluster(&self) -> Level {
-        let others = self.other_members().map(|id| self.announced(id)).min();
+        let others = self.other_members().map(|id| self.announced_level(id)).min();
         others.unwrap_or(self.config.level_max).min(self.config.level_max)
     }
 
@@ -76,31 +76,33 @@ impl<W> Replica<W> {
         members.filter(|id| *id != self.config.raft.id)
     }
 
-    pub(in crate::replica) fn announced(&self, id: NodeId) -> Level {
+    pub(in crate::replica) fn announced_level(&self, id: NodeId) -> Level {
         self.cluster.peers.get(&id).map_or(Level::FIRST, |facts| facts.level_max)
     }
 
     /// Returns the nodes that block the next level. Each of these nodes is unreachable or does not
     /// support that level.
-    pub(in crate::replica) fn level_waits_for(&self) -> Vec<NodeId> {
+    pub(in crate::replica) fn level_blockers(&self) -> Vec<NodeId> {
         let next = self.raft.configuration().level.next();
         if self.raft.role() != Role::Leader || next > self.config.level_max {
             return Vec::new();
         }
         let status = self.raft.status();
         let is_alive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.is_alive);
-        self.other_members().filter(|id| !is_alive(*id) || self.announced(*id) < next).collect()
+        self.other_members()
+            .filter(|id| !is_alive(*id) || self.announced_level(*id) < next)
+            .collect()
     }
 
     pub(in crate::replica) fn is_level_held(&self) -> bool {
-        self.raft.configuration().is_held || self.is_hold_forgotten()
+        self.raft.configuration().is_held || self.is_hold_lost()
     }
 
     /// Returns whether this node has lost its record of a hold on the level, although other nodes
     /// report the hold. This happens if an older version omitted the hold from this node's
     /// snapshot. A peer's report is ignored if the peer's log ended before this node's
     /// configuration entry. Such a peer may not know that the hold was released.
-    fn is_hold_forgotten(&self) -> bool {
+    fn is_hold_lost(&self) -> bool {
         let since = self.raft.configuration_index();
         let knows = |id| {
             self.cluster
@@ -115,23 +117,23 @@ impl<W> Replica<W> {
     /// As leader, raises the level once all nodes have supported the next level for a while.
     pub(in crate::replica) fn raise_level(&mut self) {
         let (now, level) = (self.now, self.raft.configuration().level);
-        let Some(LeaderState { level_rise: rise, .. }) = &mut self.leader else { return };
+        let Some(LeaderState { level_upgrade: rise, .. }) = &mut self.leader else { return };
         let is_early = rise.checked_at.is_some_and(|at| now.0.saturating_sub(at.0) < CHECK_TICKS);
         if is_early || level >= self.config.level_max {
             return;
         }
         rise.checked_at = Some(now);
-        if self.is_hold_forgotten() && self.propose_configuration(|it| it.is_held = true) {
+        if self.is_hold_lost() && self.propose_configuration(|it| it.is_held = true) {
             log::info!(
                 "another node reports that the feature level is on hold; restoring the hold"
             );
         }
         let is_unasked = is_planted(Bug::LevelUnasked);
-        if !is_unasked && (self.is_level_held() || !self.level_waits_for().is_empty()) {
+        if !is_unasked && (self.is_level_held() || !self.level_blockers().is_empty()) {
             return self.restart_level_wait();
         }
         let Some(leader) = &mut self.leader else { return };
-        let since = *leader.level_rise.steady_since.get_or_insert(now);
+        let since = *leader.level_upgrade.steady_since.get_or_insert(now);
         if now.0.saturating_sub(since.0) < STEADY_TICKS {
             return;
         }
@@ -144,7 +146,7 @@ impl<W> Replica<W> {
 
     fn restart_level_wait(&mut self) {
         if let Some(leader) = &mut self.leader {
-            leader.level_rise.steady_since = None;
+            leader.level_upgrade.steady_since = None;
         }
     }
 
@@ -153,7 +155,7 @@ impl<W> Replica<W> {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         if !self.propose_configuration(|it| it.is_held = hold) {
             let busy = "the configuration cannot be changed right now; retry in a moment";
-            return self.refuse(waiter, Refusal::unavailable(busy));
+            return self.reject(waiter, Refusal::unavailable(busy));
         }
         self.cluster.peers.values_mut().for_each(|facts| facts.holds_level = None);
         self.restart_level_wait();
@@ -162,7 +164,7 @@ impl<W> Replica<W> {
     }
 
     /// Rejects a request that needs a higher level than the cluster has.
-    pub(in crate::replica) fn below_level(&self, needed: Level) -> Option<Refusal> {
+    pub(in crate::replica) fn level_rejection(&self, needed: Level) -> Option<Refusal> {
         let level = self.raft.configuration().level;
         if needed <= level || is_planted(Bug::BelowLevel) {
             return None;

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::replica::membership::bootstrap::DiscoveredPeers;
 use crate::replica::membership::routes::NodeAddresses;
-use crate::replica::peers::PeerFacts;
+use crate::replica::peers::PeerInfo;
 use crate::types::{DirId, Index, NodeId};
 
 /// What a replica has learned about the cluster outside the log.
 #[derive(Debug, Default)]
 pub(super) struct ClusterKnowledge {
-    pub(super) peers: BTreeMap<NodeId, PeerFacts>,
+    pub(super) peers: BTreeMap<NodeId, PeerInfo>,
     discovered: DiscoveredPeers,
     /// The addresses of each node, including this node, by data directory.
     addresses: BTreeMap<DirId, NodeAddresses>,

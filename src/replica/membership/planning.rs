@@ -36,14 +36,14 @@ pub fn decide(
     change: &MemberChange,
     health: &dyn Fn(NodeId) -> Health,
 ) -> Result<(NodeId, Configuration), Refusal> {
-    let places = Places { known, health };
+    let places = Planner { known, health };
     match change {
         MemberChange::Join(new) => places.join(new),
         MemberChange::Remove(id) => Ok((*id, places.remove(*id)?)),
     }
 }
 
-struct Places<'a> {
+struct Planner<'a> {
     known: &'a Configuration,
     health: &'a dyn Fn(NodeId) -> Health,
 }
@@ -52,7 +52,7 @@ fn rejection(why: String) -> Refusal {
     Refusal::new(Code::FailedPrecondition, why)
 }
 
-impl Places<'_> {
+impl Planner<'_> {
     fn join(&self, new: &Applicant) -> Result<(NodeId, Configuration), Refusal> {
         self.check(new)?;
         let known = self.known;
@@ -60,13 +60,13 @@ impl Places<'_> {
         let place = again.or_else(|| known.member(new.id?));
         if new.replace && place.is_none() {
             let id = new.id.ok_or_else(|| Refusal::invalid("replacing a node requires its id"))?;
-            return Err(self.unknown_node(id, ". To add a node, leave out --replace"));
+            return Err(self.unknown_node_error(id, ". To add a node, leave out --replace"));
         }
         if let Some(member) = place {
-            self.check_place(new, member)?;
+            self.check_replacement(new, member)?;
         }
         let mut next = known.clone();
-        self.free_address(&mut next, &new.addr, place.map(|member| member.id))?;
+        self.check_address_free(&mut next, &new.addr, place.map(|member| member.id))?;
         let Some(member) = place else { return self.add(new, next) };
         next.replace(member.id, new.dir);
         next.set_address(member.id, &new.addr);
@@ -98,7 +98,7 @@ impl Places<'_> {
     }
 
     /// Checks that the joining node may replace this member.
-    fn check_place(&self, new: &Applicant, member: Member<'_>) -> Result<(), Refusal> {
+    fn check_replacement(&self, new: &Applicant, member: Member<'_>) -> Result<(), Refusal> {
         let Member { id, addr, .. } = member;
         if new.id.is_some_and(|wanted| wanted != id) {
             return Err(rejection(format!(
@@ -121,7 +121,7 @@ impl Places<'_> {
         }
         match (self.health)(id) {
             Health::Gone => Ok(()),
-            Health::Unsure => Err(uncertain_node(id)),
+            Health::Unsure => Err(uncertain_node_error(id)),
             Health::Responsive | Health::Behind => Err(rejection(format!(
                 "node {id} is running, at {addr}, so it cannot be replaced. Check --id, or stop \
                  that node first"
@@ -131,7 +131,7 @@ impl Places<'_> {
 
     /// Ensures that no other member has this address. If a dead learner has the address, removes
     /// that learner.
-    fn free_address(
+    fn check_address_free(
         &self,
         next: &mut Configuration,
         addr: &str,
@@ -146,7 +146,7 @@ impl Places<'_> {
                 next.remove(id);
                 Ok(())
             }
-            Health::Unsure if !is_voter => Err(uncertain_node(id)),
+            Health::Unsure if !is_voter => Err(uncertain_node_error(id)),
             Health::Gone | Health::Unsure | Health::Behind | Health::Responsive => {
                 Err(rejection(format!(
                     "{addr} is the address of node {id}. To replace that node, use --id {id} \
@@ -188,7 +188,7 @@ impl Places<'_> {
         let mut next = self.known.clone();
         match self.known.member(id) {
             None if self.known.was_removed(id) => return Ok(next),
-            None => return Err(self.unknown_node(id, "")),
+            None => return Err(self.unknown_node_error(id, "")),
             Some(member) => {
                 next.remove(id);
                 if !member.is_voter {
@@ -208,7 +208,7 @@ impl Places<'_> {
             return Ok(next);
         }
         if let Some(id) = with(Health::Unsure).next() {
-            return Err(uncertain_node(id));
+            return Err(uncertain_node_error(id));
         }
         Err(rejection(format!(
             "without node {id} there would be no majority: {needed} of the nodes {} must be \
@@ -219,13 +219,13 @@ impl Places<'_> {
         )))
     }
 
-    fn unknown_node(&self, id: NodeId, advice: &str) -> Refusal {
+    fn unknown_node_error(&self, id: NodeId, advice: &str) -> Refusal {
         let members = NodeId::list(self.known.members().map(|member| member.id));
         Refusal::not_found(format!("there is no node {id}: the members are {members}{advice}"))
     }
 }
 
-fn uncertain_node(id: NodeId) -> Refusal {
+fn uncertain_node_error(id: NodeId) -> Refusal {
     Refusal::unavailable(format!(
         "it is not clear yet whether node {id} is running; retry in a moment"
     ))

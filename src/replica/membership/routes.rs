@@ -60,7 +60,7 @@ impl<W> Replica<W> {
     }
 
     /// Records what a handshake revealed about the addresses of both nodes.
-    pub(super) fn note_addresses(&mut self, met: &Met) {
+    pub(super) fn record_addresses(&mut self, met: &Met) {
         let Some(dir) = met.dir else { return };
         if self.cluster.addresses.len() >= KNOWN_MAX {
             let (known, own) = (self.raft.configuration(), self.config.dir);

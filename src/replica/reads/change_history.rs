@@ -16,7 +16,7 @@ pub const CHANGES_PER_ANSWER_MAX: usize = 1024;
 const ENTRY_BYTES: usize = 160;
 
 #[derive(Debug)]
-struct Changed {
+struct EntryChanges {
     index: Index,
     now_ms: Millis,
     changes: Packed,
@@ -34,7 +34,7 @@ struct Changed {
 #[derive(Debug)]
 pub struct History {
     first: Position,
-    entries: VecDeque<Arc<Changed>>,
+    entries: VecDeque<Arc<EntryChanges>>,
     bytes: u64,
     bytes_max: u64,
     packer: Packer,
@@ -54,7 +54,7 @@ pub struct Watch {
 #[derive(Debug)]
 pub struct Slice {
     watch: Watch,
-    entries: Vec<Arc<Changed>>,
+    entries: Vec<Arc<EntryChanges>>,
     next: Position,
 }
 
@@ -92,9 +92,9 @@ impl History {
             return;
         }
         let changes = self.packer.pack(changes);
-        let bytes = (ENTRY_BYTES + changes.memory()) as u64;
+        let bytes = (ENTRY_BYTES + changes.memory_bytes()) as u64;
         self.bytes += bytes;
-        self.entries.push_back(Arc::new(Changed { index, now_ms, changes, bytes }));
+        self.entries.push_back(Arc::new(EntryChanges { index, now_ms, changes, bytes }));
         while self.bytes > self.bytes_max && self.entries.len() > 1 {
             let Some(oldest) = self.entries.pop_front() else { break };
             self.bytes -= oldest.bytes;
@@ -121,7 +121,7 @@ impl History {
             looked += rest;
             if looked >= CHANGES_PER_ANSWER_MAX {
                 let taken = entry.changes.len() as usize - (looked - CHANGES_PER_ANSWER_MAX);
-                next = entry.place(taken);
+                next = entry.position_after(taken);
                 break;
             }
         }
@@ -132,10 +132,10 @@ impl History {
     }
 }
 
-impl Changed {
+impl EntryChanges {
     /// Returns the position after the first `n` changes. If `n` covers all changes, returns the
     /// position before the next entry.
-    fn place(&self, n: usize) -> Position {
+    fn position_after(&self, n: usize) -> Position {
         match u32::try_from(n) {
             Ok(n) if n < self.changes.len() => Position { index: self.index, n },
             Ok(_) | Err(_) => Position::before(self.index.next()),
@@ -155,7 +155,9 @@ impl Slice {
         for entry in &self.entries {
             for (change, n) in entry.changes.iter().zip(1..) {
                 let position = Position { index: entry.index, n };
-                if position > self.watch.after && position <= self.next && self.watch.takes(&change)
+                if position > self.watch.after
+                    && position <= self.next
+                    && self.watch.matches_change(&change)
                 {
                     events.push(Event { position, now_ms: entry.now_ms, change });
                 }
@@ -166,7 +168,7 @@ impl Slice {
 }
 
 impl Watch {
-    fn takes(&self, change: &Change) -> bool {
+    fn matches_change(&self, change: &Change) -> bool {
         self.queue.as_ref().is_none_or(|queue| change.queue.as_ref() == Some(queue))
             && self.job.is_none_or(|job| change.job == Some(job))
             && !(self.no_progress && change.what == What::Progress)
@@ -191,7 +193,7 @@ mod tests {
         (events.into_iter().map(|event| event.position).collect(), next)
     }
 
-    fn at(index: u64, n: u32) -> Position {
+    fn position_at(index: u64, n: u32) -> Position {
         Position { index: Index(index), n }
     }
 
@@ -201,12 +203,24 @@ mod tests {
         history.push(Index(5), Millis(1), changes(2));
         history.push(Index(6), Millis(1), changes(0));
         history.push(Index(7), Millis(1), changes(1));
-        assert_eq!(read(&history, at(5, 0), 9), (vec![at(5, 1), at(5, 2), at(7, 1)], at(10, 0)));
-        assert_eq!(read(&history, at(5, 1), 9), (vec![at(5, 2), at(7, 1)], at(10, 0)));
-        assert_eq!(read(&history, at(5, 2), 7), (vec![at(7, 1)], at(8, 0)));
-        assert!(history.after(&watch(at(7, 1)), Index(7)).unwrap().is_none());
-        assert!(history.after(&watch(at(99, 0)), Index(7)).unwrap().is_none());
-        assert_eq!(history.after(&watch(at(4, 9)), Index(7)).unwrap_err(), at(5, 0));
+        assert_eq!(
+            read(&history, position_at(5, 0), 9),
+            (vec![position_at(5, 1), position_at(5, 2), position_at(7, 1)], position_at(10, 0))
+        );
+        assert_eq!(
+            read(&history, position_at(5, 1), 9),
+            (vec![position_at(5, 2), position_at(7, 1)], position_at(10, 0))
+        );
+        assert_eq!(
+            read(&history, position_at(5, 2), 7),
+            (vec![position_at(7, 1)], position_at(8, 0))
+        );
+        assert!(history.after(&watch(position_at(7, 1)), Index(7)).unwrap().is_none());
+        assert!(history.after(&watch(position_at(99, 0)), Index(7)).unwrap().is_none());
+        assert_eq!(
+            history.after(&watch(position_at(4, 9)), Index(7)).unwrap_err(),
+            position_at(5, 0)
+        );
     }
 
     #[test]
@@ -217,15 +231,19 @@ mod tests {
             assert!(history.bytes() <= 4000);
         }
         let first = history.first();
-        assert!(first > at(80, 0) && first < at(100, 0), "{first}");
+        assert!(first > position_at(80, 0) && first < position_at(100, 0), "{first}");
         let (read, _) = read(&history, first, 100);
-        assert_eq!(read.first(), Some(&at(first.index.0 + 1, 1)), "{first} is the end of an entry");
+        assert_eq!(
+            read.first(),
+            Some(&position_at(first.index.0 + 1, 1)),
+            "{first} is the end of an entry"
+        );
         assert_eq!(read.len() as u64, (100 - first.index.0) * 3);
         let before = Position { n: first.n - 1, ..first };
         assert_eq!(history.after(&watch(before), Index(100)).unwrap_err(), first);
         // One entry is kept, however large it is.
         history.push(Index(101), Millis(1), changes(1000));
-        assert_eq!(history.first(), at(100, 3));
+        assert_eq!(history.first(), position_at(100, 3));
     }
 
     #[test]
@@ -234,7 +252,7 @@ mod tests {
         history.push(Index(1), Millis(1), changes(CHANGES_PER_ANSWER_MAX * 2 + 5));
         history.push(Index(2), Millis(1), changes(CHANGES_PER_ANSWER_MAX - 5));
         history.push(Index(3), Millis(1), changes(1));
-        let mut after = at(1, 0);
+        let mut after = position_at(1, 0);
         let mut all = Vec::new();
         while let Some(slice) = history.after(&watch(after), Index(3)).unwrap() {
             let Reply::Watched(Watched { events, next }) = slice.reply() else { panic!() };
@@ -244,6 +262,6 @@ mod tests {
         }
         assert_eq!(all.len(), CHANGES_PER_ANSWER_MAX * 3 + 1);
         assert!(all.is_sorted_by(|one, next| one < next));
-        assert_eq!(after, at(4, 0));
+        assert_eq!(after, position_at(4, 0));
     }
 }

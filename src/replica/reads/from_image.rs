@@ -25,8 +25,8 @@ use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
-use crate::wire::reply::did_not_fit;
-use crate::wire::rights::no_job;
+use crate::wire::reply::did_not_fit_error;
+use crate::wire::rights::job_not_found;
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
 pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
@@ -39,19 +39,19 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    answer_for(machine, request, None).into_released()
+    respond_for(machine, request, None).into_released()
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
 /// must still filter other responses.
-pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
+pub(crate) fn respond_for(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
         Request::ListJobsBySubmission(filter) => {
             list_jobs(machine, &JobFilter { by_submission: true, ..job_filter(filter) })
         }
-        Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
+        Request::ReadInputs(read) => inputs_reply(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
         Request::GetUsage { id } => match machine.job(*id) {
@@ -59,7 +59,7 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ReadCheckpoints { id, fence, name } => {
-            checkpoints(machine, *id, *fence, name.as_deref()).unwrap_or_else(Reply::Refused)
+            checkpoints_reply(machine, *id, *fence, name.as_deref()).unwrap_or_else(Reply::Refused)
         }
         Request::GetWorkflow { id } => match machine.workflow(*id) {
             Some(graph) => Reply::Workflow(Box::new(graph.summary(machine))),
@@ -114,17 +114,17 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
                 machine.assignments_within(worker, *incarnation, *after, max, RESERVE_BYTES_MAX);
             match machine.assigned_jobs(worker, *incarnation, *after).next() {
                 Some((_, job)) if assignments.is_empty() && max > 0 => {
-                    Reply::Refused(unreadable(job.id, StoredPart::Payload))
+                    Reply::Refused(unreadable_error(job.id, StoredPart::Payload))
                 }
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
-        Request::WaitJobs { ids, .. } => waited_for(machine, ids, pass),
+        Request::WaitJobs { ids, .. } => wait_reply(machine, ids, pass),
         Request::WhyJob { id } => match machine.explain(*id) {
             Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),
+        Request::ReadAt { read, .. } => read_at(machine, respond_for(machine, read, pass)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
 }
@@ -147,11 +147,13 @@ fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>)
 }
 
 fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
-    if let Some(fault) = machine.cursor_fault(filter) {
+    if let Some(fault) = machine.cursor_error(filter) {
         return Reply::Refused(Refusal::failed_precondition(fault));
     }
     match machine.search(filter) {
-        Search { damaged: Some(id), .. } => Reply::Refused(unreadable(id, StoredPart::Payload)),
+        Search { damaged: Some(id), .. } => {
+            Reply::Refused(unreadable_error(id, StoredPart::Payload))
+        }
         Search { page, damaged: None } => {
             Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
         }
@@ -172,7 +174,7 @@ fn job_of_attempt(machine: &Machine, id: JobId, fence: Option<Fence>) -> Result<
     machine.job(id).map(|job| &**job).ok_or_else(|| no_such_job(machine, id))
 }
 
-fn checkpoints(
+fn checkpoints_reply(
     machine: &Machine,
     id: JobId,
     fence: Option<Fence>,
@@ -180,10 +182,10 @@ fn checkpoints(
 ) -> Result<Reply, Refusal> {
     let job = job_of_attempt(machine, id, fence)?;
     let named = |name| job.checkpoint(name).cloned().into_iter().collect();
-    Ok(Reply::Checkpoints(job.listing(name.map_or_else(|| job.checkpoints(), named))))
+    Ok(Reply::Checkpoints(job.to_listing(name.map_or_else(|| job.checkpoints(), named))))
 }
 
-fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
+fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
     let ReadInputs { id, fence, cursor, limit, partial } = *read;
     if machine.level() < Level::RESULTS {
         return Err(Refusal::failed_precondition(format!(
@@ -203,7 +205,8 @@ fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
     }
     let limit = limit.filter(|limit| *limit > 0).map_or(INPUTS_MAX, |limit| limit.min(INPUTS_MAX));
     let page = machine.inputs(job, cursor.unwrap_or(0), limit as usize);
-    page.map(|page| Reply::Inputs(Box::new(page))).map_err(|id| unreadable(id, StoredPart::Output))
+    page.map(|page| Reply::Inputs(Box::new(page)))
+        .map_err(|id| unreadable_error(id, StoredPart::Output))
 }
 
 /// Adds the read's log index to a response. Rejections and responses that already have an index are
@@ -219,7 +222,7 @@ pub fn read_at(machine: &Machine, reply: Reply) -> Reply {
 /// Responds to a wait with the current state of its jobs.
 #[must_use]
 pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
-    waited_for(machine, ids, None)
+    wait_reply(machine, ids, None)
 }
 
 /// Looks up an awaited job. A hidden job must be rejected before its output is counted or read,
@@ -235,7 +238,7 @@ pub(crate) fn visible_job<'a>(
     }
 }
 
-fn waited_for(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
+fn wait_reply(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
     let mut bytes_left = WAITED_BYTES_MAX;
     let job = |id: &JobId| {
         let job = visible_job(machine, *id, pass)?;
@@ -244,8 +247,9 @@ fn waited_for(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
         if !job.status.is_final() {
             return Ok(view);
         }
-        bytes_left = bytes_left.checked_sub(job.stored_output_len()).ok_or_else(did_not_fit)?;
-        job.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
+        bytes_left =
+            bytes_left.checked_sub(job.stored_output_len()).ok_or_else(did_not_fit_error)?;
+        job.with_output(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().map(job).collect())
 }
@@ -259,14 +263,14 @@ pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
         Some(_) | None => (StoredPart::Payload, job.map(|job| &job.body)),
     };
     if kept.is_some_and(|kept| !kept.is_released()) {
-        return unreadable(id, part);
+        return unreadable_error(id, part);
     }
     let (index, part) = (machine.applied_index(), part.as_str());
     let text = format!("the {part} that job {id} had at entry {index} is no longer stored");
     Refusal::new(Code::FailedPrecondition, text)
 }
 
-pub(crate) fn unreadable(id: JobId, part: StoredPart) -> Refusal {
+pub(crate) fn unreadable_error(id: JobId, part: StoredPart) -> Refusal {
     Refusal::unavailable(format!(
         "the {} of job {id} is damaged on this node; use another node, or retry after the repair",
         part.as_str()
@@ -277,7 +281,7 @@ pub(crate) fn unreadable(id: JobId, part: StoredPart) -> Refusal {
 #[must_use]
 pub fn no_such_job(machine: &Machine, id: JobId) -> Refusal {
     if !machine.is_known(id) || machine.job(id).is_some() {
-        return no_job(id);
+        return job_not_found(id);
     }
     let how = machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
     Refusal::not_found(format!("job {id} has finished and was purged{}", how.unwrap_or_default()))

@@ -13,7 +13,7 @@ use crate::queue::machine::Machine;
 use crate::replica::reads::change_history::History;
 use crate::replica::reads::change_history::Watch;
 use crate::replica::reads::old_entries::OldEntries;
-use crate::replica::reads::point_in_time::Past;
+use crate::replica::reads::point_in_time::ImageHistory;
 use crate::types::{Fence, Incarnation, Index, JobId, Ticks, WorkerId};
 use crate::wire::message::Request;
 
@@ -29,7 +29,7 @@ pub(super) struct Reads<W> {
     pub(super) parked: Lot<W>,
     old_entries: OldEntries<W>,
     pub(super) history: History,
-    pub(super) past: Past,
+    pub(super) past: ImageHistory,
 }
 
 impl<W> Reads<W> {
@@ -41,7 +41,7 @@ impl<W> Reads<W> {
             parked: Lot::default(),
             old_entries: OldEntries::default(),
             history: History::new(machine.applied_index(), history_bytes_max),
-            past: Past::new(machine, history_bytes_max),
+            past: ImageHistory::new(machine, history_bytes_max),
         }
     }
 }
@@ -83,7 +83,7 @@ pub enum Read<W> {
 /// Reads that share one confirmation.
 #[derive(Debug)]
 struct Round<W> {
-    asked: Ticks,
+    requested_at: Ticks,
     index: Option<Index>,
     reads: Vec<Read<W>>,
 }
@@ -107,7 +107,7 @@ impl<W> Rounds<W> {
     pub fn open(&mut self, reads: Vec<Read<W>>, now: Ticks) -> u64 {
         let token = self.next_token;
         self.next_token += 1;
-        self.rounds.insert(token, Round { asked: now, index: None, reads });
+        self.rounds.insert(token, Round { requested_at: now, index: None, reads });
         token
     }
 
@@ -143,7 +143,7 @@ impl<W> Rounds<W> {
 
     /// Takes the confirmed reads whose index is at most `applied`.
     pub fn ready(&mut self, applied: Index) -> Vec<Read<W>> {
-        self.take(|round| round.index.is_some_and(|index| index <= applied))
+        self.take_due(|round| round.index.is_some_and(|index| index <= applied))
     }
 
     #[must_use]
@@ -152,7 +152,7 @@ impl<W> Rounds<W> {
     }
 
     pub fn expired(&mut self, now: Ticks) -> Vec<Read<W>> {
-        self.take(|round| now.0.saturating_sub(round.asked.0) >= READ_TICKS_MAX)
+        self.take_due(|round| now.0.saturating_sub(round.requested_at.0) >= READ_TICKS_MAX)
     }
 
     #[must_use]
@@ -160,7 +160,7 @@ impl<W> Rounds<W> {
         self.rounds.len()
     }
 
-    fn take(&mut self, due: impl Fn(&Round<W>) -> bool) -> Vec<Read<W>> {
+    fn take_due(&mut self, due: impl Fn(&Round<W>) -> bool) -> Vec<Read<W>> {
         if self.rounds.is_empty() || !self.rounds.values().any(&due) {
             return Vec::new();
         }

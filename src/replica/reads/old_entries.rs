@@ -25,7 +25,7 @@ const PAST_BYTES_MAX: usize = 1 << 20;
 const IN_FLIGHT_MAX: usize = 16;
 
 /// The first token for a client's read. Raft's own reads use lower tokens.
-const TOKENS_FROM: u64 = 1 << 63;
+const FIRST_TOKEN: u64 = 1 << 63;
 
 #[derive(Debug)]
 enum ReadPurpose<W> {
@@ -39,12 +39,12 @@ enum ReadPurpose<W> {
 #[derive(Debug)]
 pub(in crate::replica) struct OldEntries<W> {
     next: u64,
-    wanted: BTreeMap<u64, ReadPurpose<W>>,
+    pending: BTreeMap<u64, ReadPurpose<W>>,
 }
 
 impl<W> Default for OldEntries<W> {
     fn default() -> Self {
-        Self { next: TOKENS_FROM, wanted: BTreeMap::new() }
+        Self { next: FIRST_TOKEN, pending: BTreeMap::new() }
     }
 }
 
@@ -54,7 +54,7 @@ impl<W> Replica<W> {
         let from = from.max(self.raft.status().first_index).max(Index(1));
         let last = self.machine.applied_index();
         if from > last {
-            return self.answer(waiter, Reply::Log(Vec::new()));
+            return self.respond(waiter, Reply::Log(Vec::new()));
         }
         let to = Index((from.0 + limit - 1).min(last.0));
         self.fetch(from, to, LOG_LINES_BYTES_MAX, ReadPurpose::Lines(waiter));
@@ -63,7 +63,7 @@ impl<W> Replica<W> {
     /// Serves a read from the state at an earlier index.
     pub(in crate::replica) fn read_past(&mut self, index: Index, request: Request, waiter: W) {
         let Some(machine) = self.image_before(index) else {
-            return self.refuse_past(index, waiter);
+            return self.reject_past_read(index, waiter);
         };
         let image = Box::new(Image::from(machine.clone()));
         self.replay_entries(image, index, request, waiter);
@@ -79,45 +79,45 @@ impl<W> Replica<W> {
         self.fetch(from, to, PAST_BYTES_MAX, ReadPurpose::Past { image, to, request, waiter });
     }
 
-    fn refuse_past(&mut self, index: Index, waiter: W) {
-        let first = self.reads.past.first().unwrap_or(self.machine.applied_index());
+    fn reject_past_read(&mut self, index: Index, waiter: W) {
+        let first = self.reads.past.first_index().unwrap_or(self.machine.applied_index());
         let text = format!(
             "entry {index} is too old: the earliest entry that this node can read is {first}"
         );
-        self.refuse(waiter, Refusal::new(Code::FailedPrecondition, text));
+        self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
     }
 
     /// Reads entries from memory, or else from the disk.
     fn fetch(&mut self, from: Index, to: Index, bytes_max: usize, wanted: ReadPurpose<W>) {
         if let Some(entries) = self.raft.entries(from, to, bytes_max) {
-            return self.fetched(wanted, entries);
+            return self.on_entries_fetched(wanted, entries);
         }
-        if self.reads.old_entries.wanted.len() >= IN_FLIGHT_MAX {
-            return self.refuse_busy(wanted);
+        if self.reads.old_entries.pending.len() >= IN_FLIGHT_MAX {
+            return self.reject_busy(wanted);
         }
         let token = self.reads.old_entries.next;
         self.reads.old_entries.next += 1;
-        self.reads.old_entries.wanted.insert(token, wanted);
+        self.reads.old_entries.pending.insert(token, wanted);
         self.out.read_log.push(ReadLog { token, from, to, bytes_max });
     }
 
-    fn refuse_busy(&mut self, wanted: ReadPurpose<W>) {
+    fn reject_busy(&mut self, wanted: ReadPurpose<W>) {
         let (ReadPurpose::Lines(waiter) | ReadPurpose::Past { waiter, .. }) = wanted;
         let refusal = match self.cluster.damaged.contains(&self.config.raft.id) {
             true => Refusal::unavailable("this node is repairing its log; use another node"),
             false => Refusal::exhausted("too many log reads are in progress; retry later", 1000),
         };
-        self.refuse(waiter, refusal);
+        self.reject(waiter, refusal);
     }
 
-    fn fetched(&mut self, wanted: ReadPurpose<W>, entries: Vec<Entry>) {
+    fn on_entries_fetched(&mut self, wanted: ReadPurpose<W>, entries: Vec<Entry>) {
         match wanted {
             ReadPurpose::Lines(waiter) => {
                 let mut lines: Vec<_> = entries.iter().map(log_line).collect();
                 for line in lines.iter_mut().filter(|line| line.now_ms.0 > 0) {
                     line.now_ms = self.machine.calendar().entry_to_wall(line.index, line.now_ms);
                 }
-                self.answer(waiter, Reply::Log(lines));
+                self.respond(waiter, Reply::Log(lines));
             }
             ReadPurpose::Past { mut image, to, request, waiter } => {
                 image.replay_entries(entries);
@@ -127,21 +127,25 @@ impl<W> Replica<W> {
     }
 
     /// Passes the result of a disk read to the requester, which is either Raft or a client.
-    pub(in crate::replica) fn log_read(&mut self, token: u64, result: Result<Vec<Entry>, LogGone>) {
-        if token < TOKENS_FROM {
+    pub(in crate::replica) fn on_log_read(
+        &mut self,
+        token: u64,
+        result: Result<Vec<Entry>, LogGone>,
+    ) {
+        if token < FIRST_TOKEN {
             return self.raft.log_read(token, result);
         }
-        let Some(wanted) = self.reads.old_entries.wanted.remove(&token) else { return };
+        let Some(wanted) = self.reads.old_entries.pending.remove(&token) else { return };
         match (result, wanted) {
             // The disk thread was too busy.
-            (Ok(entries), wanted) if entries.is_empty() => self.refuse_busy(wanted),
-            (Ok(entries), wanted) => self.fetched(wanted, entries),
+            (Ok(entries), wanted) if entries.is_empty() => self.reject_busy(wanted),
+            (Ok(entries), wanted) => self.on_entries_fetched(wanted, entries),
             (Err(gone), ReadPurpose::Lines(waiter)) => {
                 let text =
                     format!("this node's log begins at {}; read from there", gone.first_index);
-                self.refuse(waiter, Refusal::new(Code::FailedPrecondition, text));
+                self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
             }
-            (Err(_), ReadPurpose::Past { to, waiter, .. }) => self.refuse_past(to, waiter),
+            (Err(_), ReadPurpose::Past { to, waiter, .. }) => self.reject_past_read(to, waiter),
         }
     }
 }

@@ -18,7 +18,7 @@ mod has {
 }
 
 /// These bytes never leave the process, so they are always well formed.
-const OURS: &str = "packed changes are well formed";
+const EXPECT_WELL_FORMED: &str = "packed changes are well formed";
 
 /// The changes of one entry.
 #[derive(Debug)]
@@ -85,9 +85,9 @@ impl Packer {
         else {
             return None;
         };
-        let queue = place(&mut self.queues, queue)?;
+        let queue = intern(&mut self.queues, queue)?;
         let worker = match worker {
-            Some(worker) => Some(place(&mut self.workers, worker)?),
+            Some(worker) => Some(intern(&mut self.workers, worker)?),
             None => None,
         };
         let at = self.bytes.len();
@@ -107,14 +107,14 @@ impl Packer {
         put(has::PRIORITY, priority.map(|it| [it]).as_ref().map(|it| &it[..]));
         put(has::EXIT_CODE, exit_code.map(i32::to_ne_bytes).as_ref().map(|it| &it[..]));
         put(has::HELD, held_ms.map(|it| it.0.to_ne_bytes()).as_ref().map(|it| &it[..]));
-        *self.bytes.get_mut(at + 1).expect(OURS) = flags;
+        *self.bytes.get_mut(at + 1).expect(EXPECT_WELL_FORMED) = flags;
         Some(())
     }
 }
 
 /// Returns a name's position in the list, and adds the name if needed. Returns `None` if the list
 /// is full. A linear search is enough, because an entry has few names.
-fn place<T: Clone + PartialEq>(names: &mut Vec<T>, name: &T) -> Option<u8> {
+fn intern<T: Clone + PartialEq>(names: &mut Vec<T>, name: &T) -> Option<u8> {
     let at = names.iter().position(|known| known == name).unwrap_or(names.len());
     let place = u8::try_from(at).ok()?;
     if at == names.len() {
@@ -129,7 +129,7 @@ impl Packed {
     }
 
     /// Returns the approximate memory use in bytes. The names are shared, so they are not counted.
-    pub(in crate::replica) fn memory(&self) -> usize {
+    pub(in crate::replica) fn memory_bytes(&self) -> usize {
         self.bytes.len()
             + size_of_val::<[QueueName]>(&self.queues)
             + size_of_val::<[WorkerId]>(&self.workers)
@@ -150,7 +150,7 @@ pub(in crate::replica) struct Changes<'a> {
 
 impl Changes<'_> {
     fn take<const N: usize>(&mut self) -> [u8; N] {
-        let (taken, rest) = self.bytes.split_first_chunk().expect(OURS);
+        let (taken, rest) = self.bytes.split_first_chunk().expect(EXPECT_WELL_FORMED);
         self.bytes = rest;
         *taken
     }
@@ -170,10 +170,10 @@ impl Iterator for Changes<'_> {
         }
         let what = self.byte();
         if what == RARE {
-            return Some(self.rare.next().expect(OURS).clone());
+            return Some(self.rare.next().expect(EXPECT_WELL_FORMED).clone());
         }
         let flags = self.byte();
-        let mut change = Change::new(*What::ALL.get(usize::from(what)).expect(OURS));
+        let mut change = Change::new(*What::ALL.get(usize::from(what)).expect(EXPECT_WELL_FORMED));
         change.job = Some(JobId(self.take()));
         change.queue = Some(name(&self.packed.queues, self.byte()));
         let has = |flag| flags & flag != 0;
@@ -188,7 +188,7 @@ impl Iterator for Changes<'_> {
 }
 
 fn name<T: Clone>(names: &[T], place: u8) -> T {
-    names.get(usize::from(place)).expect(OURS).clone()
+    names.get(usize::from(place)).expect(EXPECT_WELL_FORMED).clone()
 }
 
 #[cfg(test)]
@@ -277,6 +277,6 @@ mod tests {
             ..Change::new(What::Completed)
         };
         let packed = Packer::default().pack(vec![change; 100]);
-        assert!(packed.memory() <= 100 * 36, "{}", packed.memory());
+        assert!(packed.memory_bytes() <= 100 * 36, "{}", packed.memory_bytes());
     }
 }

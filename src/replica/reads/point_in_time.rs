@@ -25,7 +25,7 @@ const STEP_PER_GROUP_BYTE: u64 = 4;
 
 /// How far back point-in-time reads can go, as a multiple of the change history. Images can cover
 /// more because they share unchanged data.
-const BEYOND_CHANGES: u64 = 8;
+const HISTORY_FACTOR: u64 = 8;
 
 /// Minimum bytes of log and changes between two images. Each image forces later writes to copy
 /// data.
@@ -35,7 +35,7 @@ const STEP_BYTES_MIN: u64 = 64 << 10;
 /// the job's previous version.
 const CHANGE_BYTES: u64 = 256;
 
-/// An image, and the value of `Past::bytes` when it was taken.
+/// An image, and the value of `ImageHistory::bytes` when it was taken.
 #[derive(Debug)]
 struct Mark {
     machine: Machine,
@@ -46,7 +46,7 @@ struct Mark {
 /// `bytes_max` further bytes of log and changes. An image is also dropped when the log no longer
 /// has the entries that follow the image.
 #[derive(Debug)]
-pub(in crate::replica) struct Past {
+pub(in crate::replica) struct ImageHistory {
     marks: VecDeque<Mark>,
     /// Total bytes of log and changes so far.
     bytes: u64,
@@ -55,27 +55,27 @@ pub(in crate::replica) struct Past {
     bytes_max: u64,
 }
 
-impl Past {
+impl ImageHistory {
     pub(in crate::replica) fn new(machine: &Machine, history_bytes_max: u64) -> Self {
         let mark = Mark { machine: machine.clone(), at_bytes: 0 };
-        let bytes_max = history_bytes_max.saturating_mul(BEYOND_CHANGES);
+        let bytes_max = history_bytes_max.saturating_mul(HISTORY_FACTOR);
         Self { marks: VecDeque::from([mark]), bytes: 0, log_bytes: 0, bytes_max }
     }
 
     /// Returns the first index that can be read.
-    pub(in crate::replica) fn first(&self) -> Option<Index> {
+    pub(in crate::replica) fn first_index(&self) -> Option<Index> {
         self.marks.front().map(|mark| mark.machine.applied_index())
     }
 
     /// Returns the last image that is no later than `index`.
-    pub(in crate::replica) fn before(&self, index: Index) -> Option<&Machine> {
+    pub(in crate::replica) fn image_before(&self, index: Index) -> Option<&Machine> {
         let count = self.marks.partition_point(|mark| mark.machine.applied_index() <= index);
         self.marks.get(count.checked_sub(1)?).map(|mark| &mark.machine)
     }
 
     /// Records an applied entry. If an image has become too old, returns the image so that another
     /// thread can drop it.
-    pub(in crate::replica) fn applied(
+    pub(in crate::replica) fn record_applied(
         &mut self,
         bytes: usize,
         changes: usize,
@@ -100,14 +100,14 @@ impl Past {
 
     /// Records that the log now starts at `first`. Returns the images that cannot be rolled
     /// forward.
-    pub(in crate::replica) fn released(&mut self, first: Index) -> Vec<Machine> {
+    pub(in crate::replica) fn release_before(&mut self, first: Index) -> Vec<Machine> {
         let gone = self.marks.partition_point(|mark| mark.machine.applied_index().next() < first);
         self.marks.drain(..gone).map(|mark| mark.machine).collect()
     }
 
     /// Restarts from this state, and returns all former images.
-    pub(in crate::replica) fn begin_anew(&mut self, machine: &Machine) -> Vec<Machine> {
-        let new = Self::new(machine, self.bytes_max / BEYOND_CHANGES);
+    pub(in crate::replica) fn reset(&mut self, machine: &Machine) -> Vec<Machine> {
+        let new = Self::new(machine, self.bytes_max / HISTORY_FACTOR);
         std::mem::replace(self, new).marks.into_iter().map(|mark| mark.machine).collect()
     }
 }
@@ -117,23 +117,23 @@ impl Past {
 pub struct Image {
     machine: Machine,
     /// The entries to apply before reading.
-    since: Vec<Entry>,
+    pending_entries: Vec<Entry>,
 }
 
 impl From<Machine> for Image {
     fn from(machine: Machine) -> Self {
-        Self { machine, since: Vec::new() }
+        Self { machine, pending_entries: Vec::new() }
     }
 }
 
 impl Image {
     /// Returns the image's index after its pending entries are applied.
     pub(in crate::replica) fn index(&self) -> Index {
-        self.since.last().map_or(self.machine.applied_index(), |entry| entry.index)
+        self.pending_entries.last().map_or(self.machine.applied_index(), |entry| entry.index)
     }
 
     pub(super) fn replay_entries(&mut self, entries: Vec<Entry>) {
-        self.since.extend(entries);
+        self.pending_entries.extend(entries);
     }
 
     /// Returns an upper bound on the bytes of payloads and outputs that a request reads from disk.
@@ -170,7 +170,7 @@ impl Image {
     /// because this node has applied the same entries before.
     #[must_use]
     pub fn machine(mut self) -> Machine {
-        for entry in self.since {
+        for entry in self.pending_entries {
             match entry.kind {
                 EntryKind::Noop | EntryKind::Configuration => {
                     level::pass(&mut self.machine, &entry);
@@ -193,34 +193,38 @@ mod tests {
     const STEP: usize = 64 << 10;
 
     /// Applies entries up to an index, and returns how many images were dropped.
-    fn go_on(past: &mut Past, machine: &mut Machine, to: u64, bytes: usize) -> usize {
+    fn apply_until(past: &mut ImageHistory, machine: &mut Machine, to: u64, bytes: usize) -> usize {
         let mut dropped = 0;
         while machine.applied_index() < Index(to) {
             machine.apply_noop(machine.applied_index().next());
-            dropped += usize::from(past.applied(bytes, 0, machine).is_some());
+            dropped += usize::from(past.record_applied(bytes, 0, machine).is_some());
         }
         dropped
     }
 
-    fn before(past: &Past, index: u64) -> Option<u64> {
-        past.before(Index(index)).map(|machine| machine.applied_index().0)
+    fn image_index_before(past: &ImageHistory, index: u64) -> Option<u64> {
+        past.image_before(Index(index)).map(|machine| machine.applied_index().0)
     }
 
     #[test]
     fn history_covers_the_configured_log_length() {
         let mut machine = Machine::new();
-        let mut past = Past::new(&machine, 4 * STEP_BYTES_MIN / BEYOND_CHANGES);
+        let mut past = ImageHistory::new(&machine, 4 * STEP_BYTES_MIN / HISTORY_FACTOR);
         // Four entries a step.
-        assert_eq!(go_on(&mut past, &mut machine, 15, STEP / 4), 0);
+        assert_eq!(apply_until(&mut past, &mut machine, 15, STEP / 4), 0);
         assert_eq!(
-            (before(&past, 15), before(&past, 9), before(&past, 3)),
+            (
+                image_index_before(&past, 15),
+                image_index_before(&past, 9),
+                image_index_before(&past, 3)
+            ),
             (Some(12), Some(8), Some(0))
         );
         for to in 16..1000 {
-            go_on(&mut past, &mut machine, to, STEP / 4);
-            let first = past.first().unwrap();
+            apply_until(&mut past, &mut machine, to, STEP / 4);
+            let first = past.first_index().unwrap();
             assert!(first.0 + 16 <= to && first.0 + 24 > to, "{first} at {to}");
-            assert!(first == Index(0) || past.before(first.prev()).is_none());
+            assert!(first == Index(0) || past.image_before(first.prev()).is_none());
             assert!(past.marks.len() as u64 <= IMAGES + 2);
         }
     }
@@ -228,15 +232,15 @@ mod tests {
     #[test]
     fn image_without_the_entries_behind_it_is_dropped() {
         let mut machine = Machine::new();
-        let mut past = Past::new(&machine, 4 * STEP_BYTES_MIN / BEYOND_CHANGES);
-        go_on(&mut past, &mut machine, 10, STEP);
-        assert_eq!(past.first(), Some(Index(6)));
+        let mut past = ImageHistory::new(&machine, 4 * STEP_BYTES_MIN / HISTORY_FACTOR);
+        apply_until(&mut past, &mut machine, 10, STEP);
+        assert_eq!(past.first_index(), Some(Index(6)));
         // Image 7 needs the log from entry 8.
-        assert_eq!(past.released(Index(8)).len(), 1);
-        assert_eq!((past.first(), before(&past, 6)), (Some(Index(7)), None));
-        assert_eq!(past.released(Index(40)).len(), 4);
-        assert_eq!(past.first(), None);
-        go_on(&mut past, &mut machine, 11, 1);
-        assert_eq!(past.first(), Some(Index(11)));
+        assert_eq!(past.release_before(Index(8)).len(), 1);
+        assert_eq!((past.first_index(), image_index_before(&past, 6)), (Some(Index(7)), None));
+        assert_eq!(past.release_before(Index(40)).len(), 4);
+        assert_eq!(past.first_index(), None);
+        apply_until(&mut past, &mut machine, 11, 1);
+        assert_eq!(past.first_index(), Some(Index(11)));
     }
 }

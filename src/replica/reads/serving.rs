@@ -7,7 +7,7 @@ use crate::jobs::change::Position;
 use crate::queue::job::Job;
 use crate::queue::snapshot::rebase::is_before_restore;
 use crate::replica::core::Replica;
-use crate::replica::outcomes::nothing_changed;
+use crate::replica::outcomes::empty_watch_reply;
 use crate::replica::reads::change_history;
 use crate::replica::reads::from_image;
 use crate::replica::reads::from_image::RESERVE_BYTES_MAX;
@@ -32,7 +32,7 @@ const ROUTINE_HEARTBEATS_MAX: usize = 256;
 impl<W> Replica<W> {
     /// Returns whether a heartbeat from this worker may wait for Raft's next heartbeat. A worker
     /// with jobs never waits, because it needs its whole lease to outlast an election.
-    pub(in crate::replica) fn is_routine(
+    pub(in crate::replica) fn is_routine_heartbeat(
         &self,
         worker: &WorkerId,
         incarnation: Incarnation,
@@ -44,7 +44,7 @@ impl<W> Replica<W> {
     }
 
     /// Requests one read index for all reads that have arrived, unless all of them may wait.
-    pub(in crate::replica) fn ask_reads(&mut self) {
+    pub(in crate::replica) fn request_read_index(&mut self) {
         let may_wait = self.leader.is_some() && !self.step.is_raft_due;
         if self.reads.arriving.len() == if may_wait { self.reads.routine_count } else { 0 } {
             return;
@@ -55,7 +55,7 @@ impl<W> Replica<W> {
             for read in reads.extract_if(.., |read| matches!(read, Read::Client { .. })) {
                 let Read::Client { waiter, .. } = read else { continue };
                 let text = "this node's disk is full or hung, so it is behind; ask another node";
-                self.refuse(waiter, Refusal::unavailable(text));
+                self.reject(waiter, Refusal::unavailable(text));
             }
         }
         let token = self.reads.rounds.open(reads, self.now);
@@ -74,12 +74,12 @@ impl<W> Replica<W> {
             match read {
                 Read::Client { waiter, request, arrived } => match self.check_reader(&waiter) {
                     Ok(()) => self.serve_read(waiter, request, arrived),
-                    Err(refusal) => self.refuse(waiter, refusal),
+                    Err(refusal) => self.reject(waiter, refusal),
                 },
                 Read::Heartbeat { waiter, worker, incarnation, draining, held, .. } => {
-                    self.heartbeat(waiter, &worker, incarnation, draining, &held);
+                    self.acknowledge_heartbeat(waiter, &worker, incarnation, draining, &held);
                 }
-                Read::Ready => self.became_ready(),
+                Read::Ready => self.on_ready_confirmed(),
             }
         }
     }
@@ -95,7 +95,7 @@ impl<W> Replica<W> {
             // A worker that sends a heartbeat may be assigned jobs.
             self.step.has_new_work = true;
             if let Read::Heartbeat { waiter, worker, incarnation, draining, held, .. } = read {
-                self.heartbeat(waiter, &worker, incarnation, draining, &held);
+                self.acknowledge_heartbeat(waiter, &worker, incarnation, draining, &held);
             }
         }
     }
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
                 let text = format!(
                     "entry {index} predates a restore of the cluster, and may have been lost"
                 );
-                self.refuse(waiter, Refusal::failed_precondition(text));
+                self.reject(waiter, Refusal::failed_precondition(text));
             }
             Consistency::MinIndex(index) | Consistency::AtIndex(index)
                 if index <= self.machine.applied_index() =>
@@ -133,7 +133,7 @@ impl<W> Replica<W> {
             Consistency::MinIndex(index) | Consistency::AtIndex(index) => {
                 if self.reads.rounds.open_count() >= ROUNDS_MAX {
                     let text = "too many reads are waiting on this node; retry later";
-                    return self.refuse(waiter, Refusal::exhausted(text, 1000));
+                    return self.reject(waiter, Refusal::exhausted(text, 1000));
                 }
                 // The client chose the index, so the read needs no confirmation.
                 let read = Read::Client { waiter, request, arrived };
@@ -160,10 +160,10 @@ impl<W> Replica<W> {
                         && !(wants_record && job.has_checkpoints())
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
-                    return self.answer_from_image(waiter, request);
+                    return self.respond_from_image(waiter, request);
                 }
                 let reply = from_image::answer(&self.machine, &request);
-                self.answer(waiter, reply);
+                self.respond(waiter, reply);
             }
             Request::WaitJobs { ids, wait_ms } => {
                 self.wait_jobs(waiter, ids.clone(), deadline(arrived, *wait_ms));
@@ -173,7 +173,7 @@ impl<W> Replica<W> {
                 // restarted follower, the log clock lags too.
                 let at_ms = at_ms.or_else(|| Some(self.wall_time().max(self.wall)));
                 let (limits, queue, retain) = (limits.clone(), queue.clone(), retain.clone());
-                self.answer_from_image(
+                self.respond_from_image(
                     waiter,
                     Request::PreviewPurge { limits, queue, retain, at_ms },
                 );
@@ -194,11 +194,11 @@ impl<W> Replica<W> {
             | Request::CheckNeeds { .. }
             | Request::ReadInputs(_)
             | Request::WhyJob { .. } => {
-                self.answer_from_image(waiter, request);
+                self.respond_from_image(waiter, request);
             }
             _ => {
                 let text = format!("{} is not a read request", request.name());
-                self.refuse(waiter, Refusal::new(Code::Internal, text));
+                self.reject(waiter, Refusal::new(Code::Internal, text));
             }
         }
     }
@@ -214,18 +214,18 @@ impl<W> Replica<W> {
         };
         let open: BTreeSet<JobId> = ids.iter().copied().filter(is_open).collect();
         if open.is_empty() || deadline <= self.now {
-            self.answer_waited(waiter, ids);
+            self.respond_to_wait(waiter, ids);
             return;
         }
         if let Err(waiter) = self.reads.parked.park(waiter, Parked::Jobs { ids, open }, deadline) {
-            self.refuse(waiter, Refusal::exhausted("too many requests are waiting", 1000));
+            self.reject(waiter, Refusal::exhausted("too many requests are waiting", 1000));
         }
     }
 
     /// Responds to a long poll, or parks it until the worker is assigned a job.
     pub(in crate::replica) fn reserve(&mut self, waiter: W, parked: Parked, deadline: Ticks) {
         let Parked::Worker { worker, incarnation, after, max } = &parked else {
-            return self.answer(waiter, Reply::Reserved(Vec::new()));
+            return self.respond(waiter, Reply::Reserved(Vec::new()));
         };
         let (incarnation, after, max) = (*incarnation, *after, *max);
         let here =
@@ -234,14 +234,14 @@ impl<W> Replica<W> {
             let worker = worker.clone();
             let max = u32::try_from(max).unwrap_or(u32::MAX);
             let request = Request::Reserve { worker, incarnation, after, max, wait_ms: 0 };
-            return self.answer_from_image(waiter, request);
+            return self.respond_from_image(waiter, request);
         };
         if !assignments.is_empty() || deadline <= self.now {
-            self.answer(waiter, Reply::Reserved(assignments));
+            self.respond(waiter, Reply::Reserved(assignments));
             return;
         }
         if let Err(waiter) = self.reads.parked.park(waiter, parked, deadline) {
-            self.refuse(waiter, Refusal::exhausted("too many requests are waiting", 1000));
+            self.reject(waiter, Refusal::exhausted("too many requests are waiting", 1000));
         }
     }
 
@@ -249,11 +249,16 @@ impl<W> Replica<W> {
     /// superseded incarnation ends here. Otherwise a worker that has registered again would keep
     /// waiting on the old poll and miss the job. The node does not end such a poll on arrival,
     /// because the worker would then poll in a busy loop.
-    pub(in crate::replica) fn reserve_again(&mut self, waiter: W, parked: Parked, deadline: Ticks) {
+    pub(in crate::replica) fn recheck_reserve(
+        &mut self,
+        waiter: W,
+        parked: Parked,
+        deadline: Ticks,
+    ) {
         if let Parked::Worker { worker, incarnation, .. } = &parked
             && self.machine.worker(worker).is_some_and(|known| known.incarnation > *incarnation)
         {
-            return self.answer(waiter, Reply::Reserved(Vec::new()));
+            return self.respond(waiter, Reply::Reserved(Vec::new()));
         }
         self.reserve(waiter, parked, deadline);
     }
@@ -263,7 +268,8 @@ impl<W> Replica<W> {
         let here = Position::before(self.machine.applied_index().next());
         let Some(after) = after.or_else(|| oldest.then(|| self.reads.history.first())) else {
             // The watch starts now, so return the current position.
-            return self.answer(waiter, Reply::Watched(Watched { events: Vec::new(), next: here }));
+            return self
+                .respond(waiter, Reply::Watched(Watched { events: Vec::new(), next: here }));
         };
         let watch = change_history::Watch { after, queue, job, no_progress };
         self.watch(waiter, watch, deadline(arrived, wait_ms));
@@ -284,17 +290,17 @@ impl<W> Replica<W> {
                     self.reads.parked.park(waiter, Parked::Changes(watch), deadline)
                 {
                     let text = "too many watchers on this node; use another node";
-                    self.refuse(waiter, Refusal::exhausted(text, 1000));
+                    self.reject(waiter, Refusal::exhausted(text, 1000));
                 }
             }
-            Ok(None) => self.answer(waiter, nothing_changed(&watch, applied)),
+            Ok(None) => self.respond(waiter, empty_watch_reply(&watch, applied)),
             Err(first) => {
                 let text = format!(
                     "the changes after {} are no longer kept on this node: the earliest position \
                      to resume from is {first}",
                     watch.after
                 );
-                self.refuse(waiter, Refusal::new(Code::FailedPrecondition, text));
+                self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
             }
         }
     }

@@ -36,7 +36,7 @@ impl Access {
         }
     }
 
-    pub(in crate::sim) fn restarted(&mut self, node: NodeId) {
+    pub(in crate::sim) fn on_restart(&mut self, node: NodeId) {
         self.nodes.remove(&node);
     }
 

@@ -17,12 +17,12 @@ use crate::wire::message::Request;
 const WORKERS_MAX: u64 = 10;
 
 /// Occasionally generates a request.
-pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
+pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
     if workflows::is_active(now) && rng.bool() {
-        return Some(workflows::draw(now, may_hang, rng));
+        return Some(workflows::random_request(now, may_hang, rng));
     }
     if groups::is_active(now) && rng.bool() {
-        return Some(groups::draw(now, rng));
+        return Some(groups::random_request(now, rng));
     }
     if rng.u32(0..60) == 0 {
         let request = crons::draw(rng);
@@ -38,12 +38,12 @@ pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Re
     }
     (rng.u32(0..40) == 0).then(|| {
         let queue = queue(if rng.bool() { "a" } else { "b" });
-        Request::ChangeQueue { queue, change: change(rng) }
+        Request::ChangeQueue { queue, change: random_change(rng) }
     })
 }
 
 /// Returns whether a request is one of these changes.
-pub(super) fn is_decision(request: &Request) -> bool {
+pub(super) fn is_admin_request(request: &Request) -> bool {
     matches!(
         request,
         Request::ChangeQueue { .. }
@@ -53,7 +53,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
             | Request::AddCron(..)
             | Request::ChangeCron { .. }
             | Request::RunStaged { .. }
-    ) || workflows::is_request(request)
+    ) || workflows::is_workflow_request(request)
 }
 
 /// Undoes every possible change, so that all jobs can finish.
@@ -64,7 +64,7 @@ pub(super) fn undo_requests() -> impl Iterator<Item = Request> {
     });
     let workers = (0..WORKERS_MAX)
         .map(|number| Request::ChangeWorker { worker: worker::name(number), intake: Intake::Open });
-    queues.chain(workers).chain(crons::removals()).chain(groups::removals())
+    queues.chain(workers).chain(crons::removals()).chain(groups::rule_removals())
 }
 
 fn queue(name: &str) -> QueueName {
@@ -72,7 +72,7 @@ fn queue(name: &str) -> QueueName {
 }
 
 /// Generates a change of a queue's rules.
-fn change(rng: &mut Rng) -> QueueChange {
+fn random_change(rng: &mut Rng) -> QueueChange {
     match rng.u32(0..8) {
         0 => QueueChange::Pause,
         1 => QueueChange::Resume,

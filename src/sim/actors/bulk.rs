@@ -19,7 +19,7 @@ pub(super) struct BulkCaller {
 impl BulkCaller {
     /// Returns `request`, or the first request of an equivalent operation. An earlier operation
     /// that is still being staged is abandoned, and must expire.
-    pub(super) fn replace(&mut self, request: Request, rng: &mut Rng) -> Request {
+    pub(super) fn maybe_make_bulk(&mut self, request: Request, rng: &mut Rng) -> Request {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other requests are sent as they are")]
         let (action, ids) = match &request {
             Request::CancelJobs { ids } => (Action::Cancel, ids),
@@ -29,7 +29,7 @@ impl BulkCaller {
         if ids.len() < 2 || rng.u32(0..3) > 0 {
             return request;
         }
-        let requests = staged(action, ids, rng);
+        let requests = staging_requests(action, ids, rng);
         self.requests = requests.to_vec();
         let [first, ..] = requests;
         first
@@ -37,7 +37,7 @@ impl BulkCaller {
 
     /// Returns the request that follows a successful one. The client does not wait for the result,
     /// so the cluster must finish the operation by itself.
-    pub(super) fn next(&mut self, succeeded: &Request) -> Option<Request> {
+    pub(super) fn next_request(&mut self, succeeded: &Request) -> Option<Request> {
         self.requests.first().filter(|sent| *sent == succeeded)?;
         self.requests.remove(0);
         self.requests.first().cloned()
@@ -45,7 +45,11 @@ impl BulkCaller {
 }
 
 /// Returns the requests that stage an operation in two parts, and then run it.
-pub(in crate::sim) fn staged(action: Action, ids: &[JobId], rng: &mut Rng) -> [Request; 3] {
+pub(in crate::sim) fn staging_requests(
+    action: Action,
+    ids: &[JobId],
+    rng: &mut Rng,
+) -> [Request; 3] {
     let operation = OperationId(JobId(rng.u128(..).to_be_bytes()));
     let stage = |offset, ids: &[JobId]| {
         let ids = ids.iter().copied().cycle().take(PART_IDS as usize).collect();

@@ -53,12 +53,12 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Flight<T> {
+struct PendingCall<T> {
     tag: T,
     call: Call,
     stage: Stage,
     sent: u32,
-    began: u64,
+    started_at: u64,
 }
 
 /// One client's knowledge of the cluster, and its calls.
@@ -66,7 +66,7 @@ struct Flight<T> {
 pub struct Calling<T> {
     nodes: u64,
     cluster: Cluster,
-    flights: BTreeMap<u64, Flight<T>>,
+    pending: BTreeMap<u64, PendingCall<T>>,
     /// The next call number or correlation id. Numbers are not reused within a world.
     next: u64,
     done: Vec<Done<T>>,
@@ -89,7 +89,7 @@ impl<T: Clone> Calling<T> {
         Self {
             nodes,
             cluster: known_cluster(nodes, seed),
-            flights: BTreeMap::new(),
+            pending: BTreeMap::new(),
             next: 1,
             done: Vec::new(),
         }
@@ -112,37 +112,38 @@ impl<T: Clone> Calling<T> {
         only: Option<NodeId>,
         now: u64,
         timeout: Duration,
-        began: u64,
+        started_at: u64,
     ) {
         let now = Moment(now);
         let deadline = now.after(timeout);
         let only = only.map(addr_of);
         let call = Call::new(Arc::new(request), only, &mut self.cluster, now, deadline);
-        let flight = Flight { tag, call, stage: Stage::Due(now), sent: 0, began };
-        self.flights.insert(self.next, flight);
+        let flight = PendingCall { tag, call, stage: Stage::Due(now), sent: 0, started_at };
+        self.pending.insert(self.next, flight);
         self.next += 1;
     }
 
     /// Returns the number of calls in flight.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.flights.len()
+        self.pending.len()
     }
 
     /// Returns whether all calls have finished and been collected.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.flights.is_empty() && self.done.is_empty()
+        self.pending.is_empty() && self.done.is_empty()
     }
 
     /// Drops every call, as in a crash. Returns the uncollected calls, except unfinished calls that
     /// were never sent.
     pub fn forget(&mut self) -> Vec<Done<T>> {
-        let flights = std::mem::take(&mut self.flights).into_values();
-        let nothing = |flight: &Flight<T>| Error::Invalid(format!("sent {} times", flight.sent));
+        let flights = std::mem::take(&mut self.pending).into_values();
+        let nothing =
+            |flight: &PendingCall<T>| Error::Invalid(format!("sent {} times", flight.sent));
         let cut_short = flights.filter(|flight| flight.sent > 0).map(|flight| {
             let error = nothing(&flight);
-            done(flight, Err(error), None)
+            finished_call(flight, Err(error), None)
         });
         let mut all = std::mem::take(&mut self.done);
         all.extend(cut_short);
@@ -152,8 +153,8 @@ impl<T: Clone> Calling<T> {
     /// Returns each request and its start time, if the request is in flight or its response is
     /// uncollected.
     pub fn under_way(&self) -> impl Iterator<Item = (&Request, u64)> {
-        let open = self.flights.values().filter(|flight| flight.sent > 0);
-        let open = open.map(|flight| (&**flight.call.request(), flight.began));
+        let open = self.pending.values().filter(|flight| flight.sent > 0);
+        let open = open.map(|flight| (&**flight.call.request(), flight.started_at));
         open.chain(self.done.iter().map(|done| (&*done.request, done.began)))
     }
 
@@ -161,7 +162,7 @@ impl<T: Clone> Calling<T> {
     pub fn step(&mut self, now: u64, up: Up<'_>, sendings: &mut Vec<Sending>) {
         let now = Moment(now);
         let due: Vec<u64> = self
-            .flights
+            .pending
             .iter()
             .filter(|(_, flight)| match &flight.stage {
                 Stage::Due(at) => *at <= now,
@@ -170,7 +171,7 @@ impl<T: Clone> Calling<T> {
             .map(|(number, _)| *number)
             .collect();
         for number in due {
-            let Some(mut flight) = self.flights.remove(&number) else { continue };
+            let Some(mut flight) = self.pending.remove(&number) else { continue };
             if let Stage::Sent { to, .. } = &flight.stage {
                 flight.call.unanswered(&mut self.cluster, to, true, now);
             }
@@ -182,7 +183,7 @@ impl<T: Clone> Calling<T> {
     fn advance(
         &mut self,
         number: u64,
-        mut flight: Flight<T>,
+        mut flight: PendingCall<T>,
         now: Moment,
         up: Up<'_>,
         sendings: &mut Vec<Sending>,
@@ -192,15 +193,15 @@ impl<T: Clone> Calling<T> {
             match flight.call.step(cluster, now) {
                 Step::Wait { until } => {
                     flight.stage = Stage::Due(until);
-                    self.flights.insert(number, flight);
+                    self.pending.insert(number, flight);
                     return;
                 }
                 Step::Fail(error) => {
-                    self.done.push(done(flight, Err(error), None));
+                    self.done.push(finished_call(flight, Err(error), None));
                     return;
                 }
                 Step::Reach(addrs) => {
-                    let Some((addr, node)) = reach(cluster, &addrs, now, up) else {
+                    let Some((addr, node)) = first_reachable(cluster, &addrs, now, up) else {
                         flight.call.unreached(
                             cluster,
                             "the node is not running".into(),
@@ -218,29 +219,29 @@ impl<T: Clone> Calling<T> {
                     let request = Request::clone(flight.call.request());
                     sendings.push(Sending { to: node, request, corr });
                     flight.stage = Stage::Sent { to: addr, corr, until };
-                    self.flights.insert(number, flight);
+                    self.pending.insert(number, flight);
                     return;
                 }
             }
         }
         flight.stage = Stage::Due(now.after(Duration::from_millis(10)));
-        self.flights.insert(number, flight);
+        self.pending.insert(number, flight);
     }
 
     /// Handles a response. A response to an abandoned request is dropped.
     pub fn answered(&mut self, corr: u64, reply: Reply, now: u64) {
         let now = Moment(now);
-        let found = self.flights.iter().find_map(|(number, flight)| match &flight.stage {
+        let found = self.pending.iter().find_map(|(number, flight)| match &flight.stage {
             Stage::Sent { corr: open, to, .. } if *open == corr => Some((*number, to.clone())),
             Stage::Sent { .. } | Stage::Due(_) => None,
         });
         let Some((number, to)) = found else { return };
-        let Some(mut flight) = self.flights.remove(&number) else { return };
+        let Some(mut flight) = self.pending.remove(&number) else { return };
         match flight.call.answered(&mut self.cluster, &to, reply, now) {
-            Some(result) => self.done.push(done(flight, result, node_at(&to))),
+            Some(result) => self.done.push(finished_call(flight, result, node_at(&to))),
             None => {
                 flight.stage = Stage::Due(now);
-                self.flights.insert(number, flight);
+                self.pending.insert(number, flight);
             }
         }
     }
@@ -248,7 +249,7 @@ impl<T: Clone> Calling<T> {
     /// Handles a node's crash. Requests already sent to that node have an unknown outcome.
     pub fn broke(&mut self, node: NodeId, now: u64) {
         let now = Moment(now);
-        for flight in self.flights.values_mut() {
+        for flight in self.pending.values_mut() {
             if let Stage::Sent { to, .. } = &flight.stage
                 && node_at(to) == Some(node)
             {
@@ -270,7 +271,7 @@ impl<T: Clone> Calling<T> {
         if !self.done.is_empty() {
             return 0;
         }
-        let due = self.flights.values().map(|flight| match &flight.stage {
+        let due = self.pending.values().map(|flight| match &flight.stage {
             Stage::Due(at) => at.0,
             Stage::Sent { until, .. } => until.0,
         });
@@ -282,8 +283,8 @@ fn known_cluster(nodes: u64, seed: u64) -> Cluster {
     Cluster::new((1..=nodes).map(|id| addr_of(NodeId(id))), seed)
 }
 
-fn done<T>(
-    flight: Flight<T>,
+fn finished_call<T>(
+    flight: PendingCall<T>,
     result: Result<Reply, Error>,
     answered_by: Option<NodeId>,
 ) -> Done<T> {
@@ -292,13 +293,18 @@ fn done<T>(
         tag: flight.tag,
         result,
         sent: flight.sent,
-        began: flight.began,
+        began: flight.started_at,
         answered_by,
     }
 }
 
 /// Finds the first node that accepts a connection. Marks each unreachable node as failed.
-fn reach(cluster: &mut Cluster, addrs: &[Addr], now: Moment, up: Up<'_>) -> Option<(Addr, NodeId)> {
+fn first_reachable(
+    cluster: &mut Cluster,
+    addrs: &[Addr],
+    now: Moment,
+    up: Up<'_>,
+) -> Option<(Addr, NodeId)> {
     for addr in addrs {
         match node_at(addr) {
             Some(node) if up(node) => return Some((addr.clone(), node)),

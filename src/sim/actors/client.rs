@@ -71,7 +71,7 @@ pub struct Client {
     nodes: u64,
     rng: Rng,
     pace: Pace,
-    calling: Calling<()>,
+    calls: Calling<()>,
     next_at: u64,
     burst_ends: u64,
     acknowledged: u64,
@@ -90,13 +90,13 @@ impl Client {
     #[must_use]
     pub fn new(number: u64, seed: u64, nodes: u64, pace: Pace) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let calling = Calling::new(nodes, rng.u64(..));
+        let calls = Calling::new(nodes, rng.u64(..));
         Self {
             number,
             nodes,
             rng,
             pace,
-            calling,
+            calls,
             next_at: 0,
             burst_ends: 0,
             acknowledged: 0,
@@ -122,19 +122,19 @@ impl Client {
         recorder: &mut Recorder,
         sendings: &mut Vec<Sending>,
     ) {
-        self.settle(now, recorder);
+        self.record_finished_calls(now, recorder);
         self.quiet_since = if more { None } else { self.quiet_since.or(Some(now)) };
-        if now >= self.settles_at() && self.calling.is_empty() {
-            self.settle_rules(now, recorder);
+        if now >= self.undo_at() && self.calls.is_empty() {
+            self.undo_changes(now, recorder);
         }
         if more && now >= self.next_at {
-            self.next_at = now + self.pause(now);
-            if self.calling.len() < CALLS_MAX {
-                self.begin(now, recorder);
+            self.next_at = now + self.next_pause_ms(now);
+            if self.calls.len() < CALLS_MAX {
+                self.begin_call(now, recorder);
             }
         }
-        self.calling.step(now, up, sendings);
-        self.settle(now, recorder);
+        self.calls.step(now, up, sendings);
+        self.record_finished_calls(now, recorder);
     }
 
     /// Returns the time of the client's next step.
@@ -144,15 +144,15 @@ impl Client {
             (true, _) => self.next_at,
             // Remaining changes are undone once all calls have finished.
             (false, true) if self.quiet_since.is_none() => 0,
-            (false, true) if self.calling.is_empty() => self.settles_at(),
+            (false, true) if self.calls.is_empty() => self.undo_at(),
             (false, _) => u64::MAX,
         };
-        own.min(self.calling.wake_at())
+        own.min(self.calls.wake_at())
     }
 
     /// Returns when the client should undo its changes. The delay lets crons fire in the healed
     /// world.
-    fn settles_at(&self) -> u64 {
+    fn undo_at(&self) -> u64 {
         match self.quiet_since {
             Some(since) if self.rules_changed => since + crons::OBSERVED_MS,
             Some(_) | None => u64::MAX,
@@ -160,17 +160,17 @@ impl Client {
     }
 
     pub fn answered(&mut self, corr: u64, reply: Reply, now: u64) {
-        self.calling.answered(corr, reply, now);
+        self.calls.answered(corr, reply, now);
     }
 
     /// Handles a node's death.
     pub fn broke(&mut self, node: NodeId, now: u64) {
-        self.calling.broke(node, now);
+        self.calls.broke(node, now);
     }
 
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.calling.is_empty() && !self.rules_changed
+        self.calls.is_empty() && !self.rules_changed
     }
 
     /// Returns the counts of acknowledged submits and reads.
@@ -179,7 +179,7 @@ impl Client {
         (self.acknowledged, self.reads)
     }
 
-    fn pause(&mut self, now: u64) -> u64 {
+    fn next_pause_ms(&mut self, now: u64) -> u64 {
         if now < self.burst_ends {
             return self.rng.u64(1..=self.pace.gap_ms * 2);
         }
@@ -188,21 +188,24 @@ impl Client {
         quiet
     }
 
-    fn begin(&mut self, now: u64, recorder: &mut Recorder) {
+    fn begin_call(&mut self, now: u64, recorder: &mut Recorder) {
         let change = match self.uses_checkpoints && self.rng.u32(0..3) == 0 {
-            true => Some(steps::draw(now, &mut self.rng)),
-            false => admin_requests::draw(now, self.enforces_timeouts, &mut self.rng),
+            true => Some(steps::random_request(now, &mut self.rng)),
+            false => admin_requests::random_request(now, self.enforces_timeouts, &mut self.rng),
         };
         if let Some(request) = change {
             let began = recorder.moment(now);
             self.rules_changed = true;
-            let request = self.bulk.replace(request, &mut self.rng);
-            return self.calling.begin((), request, now, CALL_TIMEOUT, began);
+            let request = self.bulk.maybe_make_bulk(request, &mut self.rng);
+            return self.calls.begin((), request, now, CALL_TIMEOUT, began);
         }
         let draw = self.rng.u32(0..100);
         let is_new = draw < self.pace.new_percent && recorder.jobs().len() < ROUND_JOBS_MAX;
-        let request =
-            if is_new { self.submit_new(now, recorder) } else { self.ask_about(recorder) };
+        let request = if is_new {
+            self.submit_new(now, recorder)
+        } else {
+            self.request_for_known_jobs(recorder)
+        };
         let Some(request) = request else { return };
         let timeout = match self.rng.u32(0..100) < self.pace.impatient_percent {
             true => Duration::from_millis(self.rng.u64(20..SHORT_TIMEOUT_MS_MAX)),
@@ -212,14 +215,14 @@ impl Client {
         let is_aimed = !request.is_change() && self.rng.bool();
         let only = is_aimed.then(|| NodeId(self.rng.u64(1..=self.nodes)));
         let began = recorder.moment(now);
-        self.calling.begin_at((), request, only, now, timeout, began);
+        self.calls.begin_at((), request, only, now, timeout, began);
     }
 
     /// Undoes the client's changes, so that all jobs can finish.
-    fn settle_rules(&mut self, now: u64, recorder: &mut Recorder) {
+    fn undo_changes(&mut self, now: u64, recorder: &mut Recorder) {
         for request in admin_requests::undo_requests() {
             let began = recorder.moment(now);
-            self.calling.begin((), request, now, CALL_TIMEOUT, began);
+            self.calls.begin((), request, now, CALL_TIMEOUT, began);
         }
         self.rules_changed = false;
     }
@@ -259,7 +262,7 @@ impl Client {
         }
         // Some batches must be rejected entirely, because of a conflicting id or unique key.
         if self.rng.u32(0..4) == 0
-            && let Some(id) = self.choose(recorder)
+            && let Some(id) = self.choose_job(recorder)
         {
             match jobs.iter().any(|job| job.id == id) {
                 true => recorder.close(id),
@@ -270,8 +273,8 @@ impl Client {
     }
 
     /// Generates a request about known job ids, preferring recent ones.
-    fn ask_about(&mut self, recorder: &mut Recorder) -> Option<Request> {
-        let id = self.choose(recorder)?;
+    fn request_for_known_jobs(&mut self, recorder: &mut Recorder) -> Option<Request> {
+        let id = self.choose_job(recorder)?;
         if let Some(callback) = callback_of(id).filter(|_| self.rng.bool()) {
             recorder.close(id);
             return Some(Request::CloseBatch { id: callback });
@@ -282,10 +285,10 @@ impl Client {
                 let content = u64::from(self.rng.u32(0..10) == 0);
                 Some(Request::SubmitJob(new_job(id, content)))
             }
-            60..75 => Some(Request::CancelJobs { ids: self.several(id, recorder) }),
+            60..75 => Some(Request::CancelJobs { ids: self.choose_jobs(id, recorder) }),
             75..92 => {
                 let wait_ms = if self.rng.bool() { 0 } else { self.rng.u64(0..3000) };
-                Some(Request::WaitJobs { ids: self.several(id, recorder), wait_ms })
+                Some(Request::WaitJobs { ids: self.choose_jobs(id, recorder), wait_ms })
             }
             _ => {
                 recorder.close(id);
@@ -301,7 +304,7 @@ impl Client {
     }
 
     /// Opens an operation on a job of this round.
-    fn choose(&mut self, recorder: &mut Recorder) -> Option<JobId> {
+    fn choose_job(&mut self, recorder: &mut Recorder) -> Option<JobId> {
         let count = recorder.jobs().len();
         let from = if self.rng.u32(0..3) > 0 { count.saturating_sub(12) } else { 0 };
         let at = (from < count).then(|| self.rng.usize(from..count))?;
@@ -309,10 +312,10 @@ impl Client {
         recorder.open(id).then_some(id)
     }
 
-    fn several(&mut self, first: JobId, recorder: &mut Recorder) -> Vec<JobId> {
+    fn choose_jobs(&mut self, first: JobId, recorder: &mut Recorder) -> Vec<JobId> {
         let mut ids = vec![first];
         while self.rng.u32(0..3) == 0 && ids.len() < 5 {
-            match self.choose(recorder) {
+            match self.choose_job(recorder) {
                 Some(id) if !ids.contains(&id) => ids.push(id),
                 Some(id) => recorder.close(id),
                 None => break,
@@ -322,18 +325,20 @@ impl Client {
     }
 
     /// Records the finished calls.
-    fn settle(&mut self, now: u64, recorder: &mut Recorder) {
-        for done in self.calling.take_done() {
-            if admin_requests::is_decision(&done.request) {
+    fn record_finished_calls(&mut self, now: u64, recorder: &mut Recorder) {
+        for done in self.calls.take_done() {
+            if admin_requests::is_admin_request(&done.request) {
                 if done.result.is_ok()
-                    && let Some(next) = self.bulk.next(&done.request)
+                    && let Some(next) = self.bulk.next_request(&done.request)
                 {
-                    self.calling.begin((), next, now, CALL_TIMEOUT, recorder.moment(now));
+                    self.calls.begin((), next, now, CALL_TIMEOUT, recorder.moment(now));
                 }
                 self.enforces_timeouts |= done.result.is_ok()
                     && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
-                self.rules_changed |=
-                    done.result.as_ref().is_err_and(|error| !is_answered(&done.request, error));
+                self.rules_changed |= done
+                    .result
+                    .as_ref()
+                    .is_err_and(|error| !is_definite_rejection(&done.request, error));
                 continue;
             }
             let (acknowledged, reads) = write_down(self.number, &done, now, recorder);
@@ -345,46 +350,46 @@ impl Client {
 
 /// Returns whether the state machine or the cluster's level rejected the request. In that case
 /// there is nothing to undo.
-fn is_answered(request: &Request, error: &Error) -> bool {
-    let Fault::Refused(code) = fault(error) else { return false };
+fn is_definite_rejection(request: &Request, error: &Error) -> bool {
+    let CallFailure::Rejected(code) = classify_error(error) else { return false };
     matches!(code, Code::NotFound | Code::AlreadyExists)
         || code == Code::FailedPrecondition && matches!(request, Request::ChangeGroupRules { .. })
 }
 
 /// Records a finished call. Returns the counts of acknowledged submits and completed reads.
 pub fn write_down(client: u64, done: &Done<()>, now: u64, recorder: &mut Recorder) -> (u64, u64) {
-    OutcomeRecorder { client, began: done.began, now, recorder }.settle(done)
+    OutcomeRecorder { client, started_at: done.began, now, recorder }.record(done)
 }
 
 /// Records one call's outcome.
 struct OutcomeRecorder<'a> {
     client: u64,
-    began: u64,
+    started_at: u64,
     now: u64,
     recorder: &'a mut Recorder,
 }
 
 impl OutcomeRecorder<'_> {
     /// Records a known outcome.
-    fn known(&mut self, job: JobId, op: Op) {
+    fn record_known(&mut self, job: JobId, op: Op) {
         self.recorder.close(job);
-        self.recorder.write(self.client, job, self.began, Some(self.now), op);
+        self.recorder.write(self.client, job, self.started_at, Some(self.now), op);
     }
 
-    fn unknown(&mut self, job: JobId, op: Op) {
-        self.recorder.write(self.client, job, self.began, None, op);
+    fn record_unknown(&mut self, job: JobId, op: Op) {
+        self.recorder.write(self.client, job, self.started_at, None, op);
     }
 
-    fn settle(&mut self, done: &Done<()>) -> (u64, u64) {
+    fn record(&mut self, done: &Done<()>) -> (u64, u64) {
         let repeated = done.sent > 1;
         match (&*done.request, &done.result) {
             (Request::SubmitJob(job), result) => {
                 let result = match result {
                     Ok(Reply::Submitted(submitted)) => Ok(outcome_of(job, submitted)),
                     Ok(_) => return (0, 0),
-                    Err(error) => Err(fault(error)),
+                    Err(error) => Err(classify_error(error)),
                 };
-                (self.submitted(job, result, repeated), 0)
+                (self.record_submit(job, result, repeated), 0)
             }
             (
                 Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs),
@@ -394,11 +399,11 @@ impl OutcomeRecorder<'_> {
                 let each = jobs.iter().zip(results).map(|(job, result)| {
                     let result = match result {
                         Ok(submitted) => Ok(outcome_of(job, submitted)),
-                        Err(_) if is_atomic => Err(Fault::Unknown),
+                        Err(_) if is_atomic => Err(CallFailure::Unknown),
                         // If this request was sent before, the outcome of that send is unknown.
-                        Err(refusal) => Err(refused(refusal, repeated)),
+                        Err(refusal) => Err(classify_rejection(refusal, repeated)),
                     };
-                    self.submitted(job, result, repeated)
+                    self.record_submit(job, result, repeated)
                 });
                 (each.sum(), 0)
             }
@@ -407,17 +412,19 @@ impl OutcomeRecorder<'_> {
                 for (at, job) in (0..).zip(jobs) {
                     // When one job is rejected, we know only that the other jobs were not accepted.
                     let is_other = item != Some(at);
-                    let fault = match fault(error) {
-                        Fault::Refused(_) if is_other => Fault::Refused(Code::FailedPrecondition),
-                        fault @ (Fault::Refused(_) | Fault::Unknown) => fault,
+                    let fault = match classify_error(error) {
+                        CallFailure::Rejected(_) if is_other => {
+                            CallFailure::Rejected(Code::FailedPrecondition)
+                        }
+                        fault @ (CallFailure::Rejected(_) | CallFailure::Unknown) => fault,
                     };
-                    self.submitted(job, Err(fault), repeated);
+                    self.record_submit(job, Err(fault), repeated);
                 }
                 (0, 0)
             }
             (Request::SubmitBatch(jobs), Err(error)) => {
                 for job in jobs {
-                    self.submitted(job, Err(fault(error)), repeated);
+                    self.record_submit(job, Err(classify_error(error)), repeated);
                 }
                 (0, 0)
             }
@@ -425,86 +432,91 @@ impl OutcomeRecorder<'_> {
                 for (at, id) in ids.iter().enumerate() {
                     let result = match result {
                         Ok(Reply::Cancelled(results)) => {
-                            results.get(at).cloned().ok_or(Fault::Unknown)
+                            results.get(at).cloned().ok_or(CallFailure::Unknown)
                         }
-                        Ok(_) => Err(Fault::Unknown),
-                        Err(error) => Err(fault(error)),
+                        Ok(_) => Err(CallFailure::Unknown),
+                        Err(error) => Err(classify_error(error)),
                     };
-                    self.cancelled(*id, result, repeated);
+                    self.record_cancel(*id, result, repeated);
                 }
                 (0, 0)
             }
             (Request::GetJob { id }, Ok(Reply::Job(job))) => self.record_read(*id, Some(job)),
-            (Request::GetJob { id }, Err(error)) => match fault(error) {
-                Fault::Refused(Code::NotFound) => self.record_read(*id, None),
-                Fault::Refused(_) | Fault::Unknown => self.nothing(&[*id]),
+            (Request::GetJob { id }, Err(error)) => match classify_error(error) {
+                CallFailure::Rejected(Code::NotFound) => self.record_read(*id, None),
+                CallFailure::Rejected(_) | CallFailure::Unknown => self.record_no_effect(&[*id]),
             },
             (Request::WaitJobs { ids, .. }, Ok(Reply::Waited(results))) => {
                 for (id, result) in ids.iter().zip(results) {
                     match result {
                         Ok(job) => self.record_read(*id, Some(job)),
                         Err(no) if no.code == Code::NotFound => self.record_read(*id, None),
-                        Err(_) => self.nothing(&[*id]),
+                        Err(_) => self.record_no_effect(&[*id]),
                     };
                 }
                 (0, ids.len() as u64)
             }
-            (Request::WaitJobs { ids, .. }, Err(_)) => self.nothing(ids),
+            (Request::WaitJobs { ids, .. }, Err(_)) => self.record_no_effect(ids),
             (Request::ListJobs(filter), Ok(Reply::Jobs { jobs, more, .. })) => {
-                self.listed(filter, jobs, *more)
+                self.record_list(filter, jobs, *more)
             }
             _ => (0, 0),
         }
     }
 
-    fn nothing(&mut self, ids: &[JobId]) -> (u64, u64) {
+    fn record_no_effect(&mut self, ids: &[JobId]) -> (u64, u64) {
         ids.iter().for_each(|id| self.recorder.close(*id));
         (0, 0)
     }
 
-    fn submitted(&mut self, job: &NewJob, result: Result<Submitted, Fault>, repeated: bool) -> u64 {
+    fn record_submit(
+        &mut self,
+        job: &NewJob,
+        result: Result<Submitted, CallFailure>,
+        repeated: bool,
+    ) -> u64 {
         let content = content_of(job);
         let op = |outcome| Op::Submit { content, repeated, outcome };
         match result {
-            Ok(outcome) => self.known(job.id, op(Some(outcome))),
-            Err(Fault::Refused(Code::AlreadyExists)) => {
-                self.known(job.id, op(Some(Submitted::AlreadyExists)));
+            Ok(outcome) => self.record_known(job.id, op(Some(outcome))),
+            Err(CallFailure::Rejected(Code::AlreadyExists)) => {
+                self.record_known(job.id, op(Some(Submitted::AlreadyExists)));
             }
-            Err(Fault::Refused(_)) => self.recorder.close(job.id),
-            Err(Fault::Unknown) => self.unknown(job.id, op(None)),
+            Err(CallFailure::Rejected(_)) => self.recorder.close(job.id),
+            Err(CallFailure::Unknown) => self.record_unknown(job.id, op(None)),
         }
         u64::from(result.is_ok())
     }
 
-    fn cancelled(
+    fn record_cancel(
         &mut self,
         id: JobId,
-        result: Result<Result<Status, Refusal>, Fault>,
+        result: Result<Result<Status, Refusal>, CallFailure>,
         repeated: bool,
     ) {
         let op = |outcome| Op::Cancel { repeated, outcome };
         match result {
-            Ok(Ok(_)) => self.known(id, op(Some(Cancelled::Cancelled))),
+            Ok(Ok(_)) => self.record_known(id, op(Some(Cancelled::Cancelled))),
             Ok(Err(no)) if no.code == Code::NotFound => {
-                self.known(id, op(Some(Cancelled::NotFound)))
+                self.record_known(id, op(Some(Cancelled::NotFound)))
             }
             Ok(Err(no)) if no.code == Code::FailedPrecondition => {
                 let is_mentioned = |status: &Status| no.message.contains(status.as_str());
                 let status = Status::ALL.into_iter().find(is_mentioned);
-                self.known(id, op(Some(Cancelled::Ended(status))));
+                self.record_known(id, op(Some(Cancelled::Ended(status))));
             }
-            Err(Fault::Refused(_)) => self.recorder.close(id),
-            Ok(Err(_)) | Err(Fault::Unknown) => self.unknown(id, op(None)),
+            Err(CallFailure::Rejected(_)) => self.recorder.close(id),
+            Ok(Err(_)) | Err(CallFailure::Unknown) => self.record_unknown(id, op(None)),
         }
     }
 
     fn record_read(&mut self, id: JobId, job: Option<&JobView>) -> (u64, u64) {
-        self.known(id, Op::Look { seen: job.map(seen) });
+        self.record_known(id, Op::Look { seen: job.map(seen) });
         (0, 1)
     }
 
     /// Records the jobs on a page. Other jobs that match the filter are recorded as absent.
-    fn listed(&mut self, filter: &Filter, jobs: &[JobView], more: bool) -> (u64, u64) {
+    fn record_list(&mut self, filter: &Filter, jobs: &[JobView], more: bool) -> (u64, u64) {
         for job in jobs {
             if self.recorder.content(job.id).is_some() {
                 self.record_read(job.id, Some(job));
@@ -530,24 +542,24 @@ impl OutcomeRecorder<'_> {
 
 /// Why a call failed.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+enum CallFailure {
     /// The request definitely had no effect, or the rejection is its result.
-    Refused(Code),
+    Rejected(Code),
     Unknown,
 }
 
-fn fault(error: &Error) -> Fault {
+fn classify_error(error: &Error) -> CallFailure {
     if !error.is_definite() {
-        return Fault::Unknown;
+        return CallFailure::Unknown;
     }
-    Fault::Refused(error.refusal().map_or(Code::Unavailable, |refusal| refusal.code))
+    CallFailure::Rejected(error.refusal().map_or(Code::Unavailable, |refusal| refusal.code))
 }
 
-fn refused(refusal: &Refusal, repeated: bool) -> Fault {
+fn classify_rejection(refusal: &Refusal, repeated: bool) -> CallFailure {
     if refusal.unknown || repeated && refusal.code != Code::AlreadyExists {
-        return Fault::Unknown;
+        return CallFailure::Unknown;
     }
-    Fault::Refused(refusal.code)
+    CallFailure::Rejected(refusal.code)
 }
 
 /// Derives a job's queue from its id, so that the id is enough to resubmit the job.

@@ -231,7 +231,7 @@ mod tests {
 
     const LATE: u64 = 100_000 + ON_TIME_MS;
 
-    fn watch(
+    fn check_fire(
         watch: &mut CronWatch,
         slot: u64,
         next: u64,
@@ -246,36 +246,54 @@ mod tests {
         watch.slot(Some(&cron), &fire, fired, Millis(now))
     }
 
-    fn submitted(slot: u64) -> Fired {
+    fn submitted_slot(slot: u64) -> Fired {
         Fired::Submitted(JobId::new(Millis(slot), 7))
     }
 
-    fn red(slot: u64, next: u64, fired: Fired, now: u64, why: &str) {
-        let fault = watch(&mut CronWatch::default(), slot, next, fired, now).expect_err(why);
+    fn assert_violation(slot: u64, next: u64, fired: Fired, now: u64, why: &str) {
+        let fault = check_fire(&mut CronWatch::default(), slot, next, fired, now).expect_err(why);
         assert!(fault.contains(why), "{fault}");
     }
 
     #[test]
     fn good_slots_pass() {
         let mut all = CronWatch::default();
-        assert_eq!(watch(&mut all, 100_000, 102_000, submitted(100_000), 100_005), Ok(()));
-        assert_eq!(watch(&mut all, 100_000, 102_000, Fired::Stale, 100_005), Ok(()));
-        assert_eq!(watch(&mut all, 102_000, 104_000, Fired::Refused, 103_000), Ok(()));
-        assert_eq!(watch(&mut all, 104_000, 150_000, Fired::Skipped, 209_000), Ok(()));
+        assert_eq!(
+            check_fire(&mut all, 100_000, 102_000, submitted_slot(100_000), 100_005),
+            Ok(())
+        );
+        assert_eq!(check_fire(&mut all, 100_000, 102_000, Fired::Stale, 100_005), Ok(()));
+        assert_eq!(check_fire(&mut all, 102_000, 104_000, Fired::Refused, 103_000), Ok(()));
+        assert_eq!(check_fire(&mut all, 104_000, 150_000, Fired::Skipped, 209_000), Ok(()));
         assert_eq!(all.fired(), 1);
     }
 
     #[test]
     fn each_fault_is_detected() {
         let mut twice = CronWatch::default();
-        assert_eq!(watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005), Ok(()));
-        let again = watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005);
+        assert_eq!(
+            check_fire(&mut twice, 100_000, 102_000, submitted_slot(100_000), 100_005),
+            Ok(())
+        );
+        let again = check_fire(&mut twice, 100_000, 102_000, submitted_slot(100_000), 100_005);
         assert!(again.unwrap_err().contains("out of order"));
-        red(100_000, 102_000, Fired::Skipped, LATE - 1, "was skipped while on time");
-        red(100_000, 102_000, submitted(100_000), 99_999, "fired early");
-        red(100_000, 104_000, submitted(100_000), 100_005, "skipped its successor");
-        red(100_000, 101_000, submitted(100_000), 100_005, "is followed by");
-        red(100_000, 108_000, Fired::Skipped, LATE + 100, "skipped its successor");
-        red(100_000, 102_000, submitted(100_001), 100_005, "expected the cron's next slot");
+        assert_violation(100_000, 102_000, Fired::Skipped, LATE - 1, "was skipped while on time");
+        assert_violation(100_000, 102_000, submitted_slot(100_000), 99_999, "fired early");
+        assert_violation(
+            100_000,
+            104_000,
+            submitted_slot(100_000),
+            100_005,
+            "skipped its successor",
+        );
+        assert_violation(100_000, 101_000, submitted_slot(100_000), 100_005, "is followed by");
+        assert_violation(100_000, 108_000, Fired::Skipped, LATE + 100, "skipped its successor");
+        assert_violation(
+            100_000,
+            102_000,
+            submitted_slot(100_001),
+            100_005,
+            "expected the cron's next slot",
+        );
     }
 }

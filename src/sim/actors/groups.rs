@@ -31,12 +31,12 @@ pub(super) fn is_active(now: u64) -> bool {
     now / PERIOD_MS % 5 == 2
 }
 
-pub(super) fn draw(now: u64, rng: &mut Rng) -> Request {
+pub(super) fn random_request(now: u64, rng: &mut Rng) -> Request {
     let side = rng.u8(0..2);
     let some = |rng: &mut Rng| (0..12).map(|_| id(now, rng.u8(SINGLES.start..FLOOD.end))).collect();
     match rng.u32(0..20) {
-        0..5 => change(queue(side), now / PERIOD_MS / 5 + 2 * u64::from(side), rng),
-        5 => change(queue(side), rng.u64(..), rng),
+        0..5 => random_rule_change(queue(side), now / PERIOD_MS / 5 + 2 * u64::from(side), rng),
+        5 => random_rule_change(queue(side), rng.u64(..), rng),
         6..8 => {
             Request::SubmitBatch(FLOOD.filter(|it| it % 2 == side).map(|it| job(now, it)).collect())
         }
@@ -49,7 +49,7 @@ pub(super) fn draw(now: u64, rng: &mut Rng) -> Request {
 
 /// Returns one of the two changes that give a queue the rules of a mode. Clients mostly agree on
 /// the mode, so that each rule stays in force long enough to matter.
-fn change(queue: QueueName, mode: u64, rng: &mut Rng) -> Request {
+fn random_rule_change(queue: QueueName, mode: u64, rng: &mut Rng) -> Request {
     let (limit, rate) = match mode % 4 {
         0 => (GroupRuleChange::Limit(None), None),
         1 => (GroupRuleChange::Limit(Some(1 + u32::from(mode % 8 > 4))), None),
@@ -61,7 +61,7 @@ fn change(queue: QueueName, mode: u64, rng: &mut Rng) -> Request {
 }
 
 /// Removes all rules for groups.
-pub(super) fn removals() -> impl Iterator<Item = Request> {
+pub(super) fn rule_removals() -> impl Iterator<Item = Request> {
     let changes = [GroupRuleChange::Limit(None), GroupRuleChange::Rate(None)];
     (0..2).flat_map(move |side| {
         changes.map(|change| Request::ChangeGroupRules { queue: queue(side), change })
@@ -69,7 +69,7 @@ pub(super) fn removals() -> impl Iterator<Item = Request> {
 }
 
 /// Draws what a handler requests after an attempt.
-pub(super) fn next_step(job: JobId, verdict: &Verdict, rng: &mut Rng) -> NextStep {
+pub(super) fn random_next_step(job: JobId, verdict: &Verdict, rng: &mut Rng) -> NextStep {
     let [.., number] = job.0;
     if verdict.completed || !is_workflow(job) || number < SINGLES.start {
         return NextStep::Usual;

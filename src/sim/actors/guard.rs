@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use fastrand::Rng;
 
-use crate::client::clock::whole_ms;
+use crate::client::clock::ceil_ms;
 use crate::client::worker_protocol::Overtime;
 use crate::jobs::job::{Body, OUTPUT_BYTES_MAX, Verdict};
 use crate::phrases::{KILLED_BY, TIMED_OUT};
@@ -27,7 +27,7 @@ const IGNORES_SIGTERM_ONE_IN: u32 = 3;
 const CLEANUP_MS_MAX: u64 = 300;
 
 /// One in this many starts fails because the machine is out of processes.
-const UNFIT_ONE_IN: u32 = 500;
+const START_FAILS_ONE_IN: u32 = 500;
 
 #[derive(Debug)]
 pub(in crate::sim) struct Guard {
@@ -40,7 +40,7 @@ pub(in crate::sim) struct Guard {
     commands: BTreeMap<Fence, Command>,
     lease: Option<u64>,
     /// The latest end of any lease so far. Long leases are counted from this time.
-    base: u64,
+    lease_end: u64,
     /// The guard is frozen until this time, while its commands keep running.
     pub(super) frozen_until: u64,
     pub(super) is_dead: bool,
@@ -88,7 +88,7 @@ struct Command {
     /// Whether the command kills the guard instead of finishing.
     is_poison: bool,
     verdict: Verdict,
-    is_taken: bool,
+    is_withdrawn: bool,
     /// Set if the command has a long lease.
     lease_ms: Option<u64>,
     has_expired: bool,
@@ -98,14 +98,14 @@ impl Command {
     /// Returns when the command gets `SIGTERM` and `SIGKILL` for its long lease, unless that has
     /// expired. No simulated job sets its own grace period.
     fn expiry(&self, base: u64) -> Option<(u64, u64)> {
-        let overtime = Overtime::of(self.lease_ms.filter(|_| !self.has_expired), None)?;
-        let at = |overtime| base.saturating_add(whole_ms(overtime));
+        let overtime = Overtime::new(self.lease_ms.filter(|_| !self.has_expired), None)?;
+        let at = |overtime| base.saturating_add(ceil_ms(overtime));
         Some((at(overtime.stop), at(overtime.kill)))
     }
 
     /// Makes the command exit no later than `at`, with half its output. A shell that has already
     /// exited keeps its exit code.
-    fn cut(&mut self, at: u64, signal: u8) {
+    fn exit_by(&mut self, at: u64, signal: u8) {
         if self.ends <= at {
             return;
         }
@@ -119,9 +119,9 @@ impl Command {
     /// Sends `SIGTERM` now, and `SIGKILL` after the grace period.
     fn terminate(&mut self, grace_ms: u64, now: u64, rng: &mut Rng) {
         if rng.u32(0..IGNORES_SIGTERM_ONE_IN) > 0 {
-            self.cut(now + rng.u64(0..CLEANUP_MS_MAX), 15);
+            self.exit_by(now + rng.u64(0..CLEANUP_MS_MAX), 15);
         }
-        self.cut(now + grace_ms, 9);
+        self.exit_by(now + grace_ms, 9);
     }
 }
 
@@ -134,14 +134,14 @@ impl Guard {
             events: Vec::new(),
             commands: BTreeMap::new(),
             lease: None,
-            base: 0,
+            lease_end: 0,
             frozen_until: 0,
             is_dead: false,
         }
     }
 
     /// Returns the commands that still have a live process.
-    pub(in crate::sim) fn alive(&self, now: u64) -> impl Iterator<Item = (JobId, Fence)> {
+    pub(in crate::sim) fn live_commands(&self, now: u64) -> impl Iterator<Item = (JobId, Fence)> {
         self.commands
             .iter()
             .filter(move |(_, it)| now < it.ends)
@@ -149,7 +149,7 @@ impl Guard {
     }
 
     /// Kills the guard and its commands.
-    pub(in crate::sim) fn die(&mut self) {
+    pub(in crate::sim) fn crash(&mut self) {
         self.is_dead = true;
         self.commands.clear();
     }
@@ -157,18 +157,21 @@ impl Guard {
     /// Kills commands without the guard's help or knowledge.
     pub(super) fn kill_directly(&mut self, fences: &[Fence], now: u64) {
         let commands = self.commands.iter_mut().filter(|(fence, _)| fences.contains(fence));
-        commands.for_each(|(_, command)| command.cut(now, 9));
+        commands.for_each(|(_, command)| command.exit_by(now, 9));
     }
 
     /// Sends `SIGTERM` to the guard and to each command's shell, as a service manager would.
     pub(super) fn signal_all(&mut self, now: u64) {
         self.events.push(Event::Signalled);
-        self.commands.values_mut().filter(|it| now < it.shell_ends).for_each(|it| it.cut(now, 15));
+        self.commands
+            .values_mut()
+            .filter(|it| now < it.shell_ends)
+            .for_each(|it| it.exit_by(now, 15));
     }
 
     pub(in crate::sim) fn step(&mut self, now: u64) {
         if self.commands.values().any(|it| it.is_poison && it.ends <= now) {
-            self.die();
+            self.crash();
         }
         if self.is_dead || now < self.frozen_until {
             return;
@@ -190,7 +193,7 @@ impl Guard {
         self.expire_long_leases(now);
         for command in self.commands.values_mut() {
             if command.times_out.take_if(|at| *at <= now).is_some() && now < command.ends {
-                command.terminate(whole_ms(TIMEOUT_GRACE), now, &mut self.rng);
+                command.terminate(ceil_ms(TIMEOUT_GRACE), now, &mut self.rng);
                 command.verdict = Verdict::failed(format!("{TIMED_OUT}a while"));
             }
         }
@@ -198,14 +201,14 @@ impl Guard {
         let ended = |(fence, it): (_, Command)| Event::Ended {
             fence,
             verdict: it.verdict,
-            taken: it.is_taken,
+            taken: it.is_withdrawn,
         };
         self.events.extend(over.map(ended));
     }
 
     /// Returns the first time after `now` at which the guard or a command has an event.
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
-        let stop = |command: &Command| command.expiry(self.base).map(|(stop, _)| stop);
+        let stop = |command: &Command| command.expiry(self.lease_end).map(|(stop, _)| stop);
         let commands =
             self.commands.values().flat_map(|it| [Some(it.ends), it.times_out, stop(it)]);
         let all = commands.chain([self.lease, Some(self.frozen_until)]).flatten();
@@ -217,18 +220,18 @@ impl Guard {
             Order::Start(start) => self.start(&start, now),
             Order::Kill { fence, grace } => {
                 if let Some(command) = self.commands.get_mut(&fence).filter(|it| now < it.ends) {
-                    command.is_taken = true;
-                    command.terminate(whole_ms(grace), now, &mut self.rng);
+                    command.is_withdrawn = true;
+                    command.terminate(ceil_ms(grace), now, &mut self.rng);
                 }
             }
             Order::KillAll => self.kill_all(now),
             Order::Lease { until } => {
-                self.base = self.base.max(until.0);
+                self.lease_end = self.lease_end.max(until.0);
                 self.lease = self.lease.max(Some(until.0).filter(|until| *until > now));
                 self.events.push(Event::Leased { until });
             }
             Order::Look(_) => {}
-            Order::Stop => self.die(),
+            Order::Stop => self.crash(),
         }
     }
 
@@ -238,12 +241,16 @@ impl Guard {
             let verdict = Verdict::failed("lease lost".into());
             return self.events.push(Event::Ended { fence, verdict, taken: true });
         }
-        if self.rng.u32(0..UNFIT_ONE_IN) == 0 {
+        if self.rng.u32(0..START_FAILS_ONE_IN) == 0 {
             return self.events.push(Event::Unfit { fence, why: "no process is left".into() });
         }
         let others = self.commands.values().map(|it| it.ends.saturating_sub(now));
         let script = Script::parse(&start.argv).unwrap_or_else(|| Script {
-            runs_ms: self.behaviour.takes(start.lease_ms.is_some(), others, &mut self.rng),
+            runs_ms: self.behaviour.random_duration_ms(
+                start.lease_ms.is_some(),
+                others,
+                &mut self.rng,
+            ),
             // One job in 256 kills its guard on every attempt.
             kills_guard: crc32fast::hash(&job.0).is_multiple_of(256),
         });
@@ -255,8 +262,8 @@ impl Guard {
             ends,
             times_out: timeout_ms.map(|timeout| now + timeout),
             is_poison: script.kills_guard,
-            verdict: enlarged(self.behaviour.verdict(fence, &mut self.rng), start),
-            is_taken: false,
+            verdict: with_large_output(self.behaviour.verdict(fence, &mut self.rng), start),
+            is_withdrawn: false,
             lease_ms: start.lease_ms,
             has_expired: false,
         };
@@ -266,8 +273,9 @@ impl Guard {
 
     fn expire_long_leases(&mut self, now: u64) {
         for command in self.commands.values_mut().filter(|it| now < it.ends) {
-            if let Some((_, kill)) = command.expiry(self.base).filter(|(stop, _)| *stop <= now) {
-                (command.is_taken, command.has_expired) = (true, true);
+            if let Some((_, kill)) = command.expiry(self.lease_end).filter(|(stop, _)| *stop <= now)
+            {
+                (command.is_withdrawn, command.has_expired) = (true, true);
                 command.terminate(kill.saturating_sub(now), now, &mut self.rng);
             }
         }
@@ -278,14 +286,14 @@ impl Guard {
         for command in
             self.commands.values_mut().filter(|it| now < it.ends && it.lease_ms.is_none())
         {
-            command.is_taken = true;
-            command.cut(now, 9);
+            command.is_withdrawn = true;
+            command.exit_by(now, 9);
         }
     }
 }
 
 /// Gives a job that keeps large output enough of it to be stored on disk.
-fn enlarged(verdict: Verdict, start: &Start) -> Verdict {
+fn with_large_output(verdict: Verdict, start: &Start) -> Verdict {
     if start.keep_output.is_none() {
         return verdict;
     }

@@ -36,7 +36,7 @@ pub(in crate::sim) struct JobBehaviour {
 }
 
 impl JobBehaviour {
-    pub(in crate::sim) fn draw(rng: &mut Rng) -> Self {
+    pub(in crate::sim) fn random(rng: &mut Rng) -> Self {
         Self {
             attempt_ms_max: rng.u64(10..800),
             fail_percent: rng.u32(0..30),
@@ -48,7 +48,7 @@ impl JobBehaviour {
 
     /// Picks an attempt's duration in ms. `others` has the remaining times of the worker's other
     /// attempts.
-    pub(in crate::sim) fn takes(
+    pub(in crate::sim) fn random_duration_ms(
         self,
         is_leased: bool,
         others: impl Iterator<Item = u64>,

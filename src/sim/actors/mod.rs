@@ -81,7 +81,7 @@ impl Actors {
     }
 
     /// Generates only the workers with these numbers.
-    pub(super) fn of_workers(numbers: &[u64], rng: &mut Rng, nodes: u64) -> Self {
+    pub(super) fn with_workers(numbers: &[u64], rng: &mut Rng, nodes: u64) -> Self {
         let workers = numbers.iter().map(|number| worker(*number, rng, nodes)).collect();
         Self { clients: Vec::new(), newcomers: Vec::new(), workers, watchers: Vec::new() }
     }
@@ -202,19 +202,19 @@ impl Actors {
 
     /// Delivers a replica's notices to its built-in worker.
     pub fn noticed(&mut self, node: NodeId, notices: Vec<Notice>, view: Option<&View>) {
-        if let Some(worker) = self.built_into(node) {
+        if let Some(worker) = self.built_in_worker(node) {
             worker.noticed(notices, view);
         }
     }
 
-    fn built_into(&mut self, node: NodeId) -> Option<&mut Worker> {
+    fn built_in_worker(&mut self, node: NodeId) -> Option<&mut Worker> {
         self.workers.iter_mut().find(|worker| worker.home() == Some(node))
     }
 
     /// Stops a node's built-in worker gracefully. Returns whether the node must wait for the
     /// worker.
     pub fn stop(&mut self, node: NodeId, signals_all: bool, now: u64) -> bool {
-        self.built_into(node).is_some_and(|worker| worker.stop_with_node(signals_all, now))
+        self.built_in_worker(node).is_some_and(|worker| worker.stop_with_node(signals_all, now))
     }
 
     /// Returns the stopping nodes whose workers have now stopped.
@@ -238,21 +238,21 @@ impl Actors {
     /// Kills a node's built-in worker along with the node.
     pub fn ended(&mut self, node: NodeId, now: u64, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
-        if let Some(worker) = self.built_into(node) {
+        if let Some(worker) = self.built_in_worker(node) {
             worker.die_with_node(now, recorder, holders);
         }
     }
 
     /// Notifies a built-in worker that its node is up.
     pub fn started(&mut self, node: NodeId, now: u64) {
-        if let Some(worker) = self.built_into(node) {
+        if let Some(worker) = self.built_in_worker(node) {
             worker.wake(now);
         }
     }
 
     /// Pauses a built-in worker along with its node.
     pub fn paused(&mut self, node: NodeId, until: u64) {
-        if let Some(worker) = self.built_into(node) {
+        if let Some(worker) = self.built_in_worker(node) {
             worker.pause(until);
         }
     }
@@ -260,7 +260,7 @@ impl Actors {
     /// Kills or pauses a random worker. The pause may outlast its lease. Some hosts are replaced.
     pub fn trouble_a_worker(&mut self, now: u64, rng: &mut Rng, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
-        let Some(worker) = self.victim(now, rng) else { return };
+        let Some(worker) = self.choose_victim(now, rng) else { return };
         if worker.sleeps(now) {
             return;
         }
@@ -277,13 +277,13 @@ impl Actors {
 
     /// Disconnects a random worker from all nodes.
     pub(super) fn disconnect_a_worker(&mut self, now: u64, for_ms: u64, rng: &mut Rng) {
-        if let Some(worker) = self.victim(now, rng) {
+        if let Some(worker) = self.choose_victim(now, rng) {
             worker.disconnect(now + for_ms);
         }
     }
 
     /// Picks a worker for a fault. Few attempts have long leases, so their workers are preferred.
-    fn victim(&mut self, now: u64, rng: &mut Rng) -> Option<&mut Worker> {
+    fn choose_victim(&mut self, now: u64, rng: &mut Rng) -> Option<&mut Worker> {
         let has_lease = |worker: &Worker| worker.has_leased_attempt(now);
         let needs_lease = rng.u32(0..4) > 0 && self.workers.iter().any(has_lease);
         let workers = self.workers.iter_mut().filter(|worker| !needs_lease || has_lease(worker));
@@ -297,7 +297,7 @@ impl Actors {
     /// Kills or freezes a random guard. Some freezes are brief, and some outlast the lease. The
     /// longest freezes end when the worker kills the guard.
     pub fn trouble_a_guard(&mut self, now: u64, rng: &mut Rng) {
-        if let Some(worker) = self.victim(now, rng) {
+        if let Some(worker) = self.choose_victim(now, rng) {
             worker.trouble_guard((rng.u32(0..3) > 0).then(|| now + rng.u64(0..14_000)));
         }
     }

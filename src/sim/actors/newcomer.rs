@@ -16,7 +16,7 @@ use crate::types::NodeId;
 use crate::wire::message::{Reply, Request};
 
 /// Timeout of a newcomer's submit.
-const SUBMIT_TIME: Duration = Duration::from_secs(1);
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout of the read at the old leader, which may be paused.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ const CALLS_MAX: usize = 4;
 pub struct Newcomer {
     number: u64,
     rng: Rng,
-    calling: Calling<()>,
+    calls: Calling<()>,
     /// Mean interval between newcomers.
     gap_ms: u64,
     next_at: u64,
@@ -46,7 +46,7 @@ impl Newcomer {
         let mut rng = Rng::with_seed(seed);
         Self {
             number,
-            calling: Calling::new(nodes, rng.u64(..)),
+            calls: Calling::new(nodes, rng.u64(..)),
             gap_ms: rng.u64(200..1200),
             rng,
             next_at: 0,
@@ -65,36 +65,36 @@ impl Newcomer {
         recorder: &mut Recorder,
         sendings: &mut Vec<Sending>,
     ) {
-        self.settle(now, recorder);
+        self.record_finished_calls(now, recorder);
         if more && now >= self.next_at {
             self.next_at = now + self.rng.u64(1..=self.gap_ms * 2);
-            if self.calling.len() < CALLS_MAX && recorder.jobs().len() < ROUND_JOBS_MAX {
+            if self.calls.len() < CALLS_MAX && recorder.jobs().len() < ROUND_JOBS_MAX {
                 self.submit(now, recorder);
             }
         }
-        self.calling.step(now, up, sendings);
-        self.settle(now, recorder);
+        self.calls.step(now, up, sendings);
+        self.record_finished_calls(now, recorder);
     }
 
     /// Returns the time of the next step.
     #[must_use]
     pub fn wake_at(&self, more: bool) -> u64 {
         let own = if more { self.next_at } else { u64::MAX };
-        own.min(self.calling.wake_at())
+        own.min(self.calls.wake_at())
     }
 
     pub fn answered(&mut self, corr: u64, reply: Reply, now: u64) {
-        self.calling.answered(corr, reply, now);
+        self.calls.answered(corr, reply, now);
     }
 
     /// Handles a node's death.
     pub fn broke(&mut self, node: NodeId, now: u64) {
-        self.calling.broke(node, now);
+        self.calls.broke(node, now);
     }
 
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.calling.is_empty()
+        self.calls.is_empty()
     }
 
     /// Returns the counts of acknowledged submits and reads.
@@ -109,16 +109,16 @@ impl Newcomer {
         if !recorder.open(id) {
             return;
         }
-        self.calling.meet_anew(self.rng.u64(..));
+        self.calls.meet_anew(self.rng.u64(..));
         let began = recorder.moment(now);
         let request = Request::SubmitJob(new_job(id, 0));
-        self.calling.begin((), request, now, SUBMIT_TIME, began);
+        self.calls.begin((), request, now, SUBMIT_TIMEOUT, began);
     }
 
     /// Records finished calls. If a new leader acknowledged a job, reads that job from the old
     /// leader.
-    fn settle(&mut self, now: u64, recorder: &mut Recorder) {
-        for done in self.calling.take_done() {
+    fn record_finished_calls(&mut self, now: u64, recorder: &mut Recorder) {
+        for done in self.calls.take_done() {
             let (acknowledged, reads) = write_down(self.number, &done, now, recorder);
             self.acknowledged += acknowledged;
             self.reads += reads;
@@ -131,7 +131,7 @@ impl Newcomer {
             if former.is_some() && recorder.open(job.id) {
                 let began = recorder.moment(now);
                 let request = Request::GetJob { id: job.id };
-                self.calling.begin_at((), request, former, now, LOOKUP_TIMEOUT, began);
+                self.calls.begin_at((), request, former, now, LOOKUP_TIMEOUT, began);
             }
         }
     }
@@ -143,7 +143,7 @@ mod tests {
     use crate::wire::message::Submitted;
 
     /// Runs until a newcomer submits, acknowledges it as node `by`, and returns the next request.
-    fn come(newcomer: &mut Newcomer, now: &mut u64, by: NodeId) -> Option<Sending> {
+    fn run_until_submit(newcomer: &mut Newcomer, now: &mut u64, by: NodeId) -> Option<Sending> {
         let mut recorder = Recorder::default();
         let mut sendings = Vec::new();
         loop {
@@ -163,9 +163,12 @@ mod tests {
     #[test]
     fn who_is_served_by_another_node_looks_where_the_one_before_was_served() {
         let (mut newcomer, mut now) = (Newcomer::new(1, 7, 3), 0);
-        assert!(come(&mut newcomer, &mut now, NodeId(1)).is_none(), "nobody came before");
-        assert!(come(&mut newcomer, &mut now, NodeId(1)).is_none(), "the same node");
-        let look = come(&mut newcomer, &mut now, NodeId(2)).unwrap();
+        assert!(
+            run_until_submit(&mut newcomer, &mut now, NodeId(1)).is_none(),
+            "nobody came before"
+        );
+        assert!(run_until_submit(&mut newcomer, &mut now, NodeId(1)).is_none(), "the same node");
+        let look = run_until_submit(&mut newcomer, &mut now, NodeId(2)).unwrap();
         assert_eq!(look.to, NodeId(1));
         assert!(matches!(look.request, Request::GetJob { .. }), "{look:?}");
     }

@@ -13,7 +13,7 @@ pub(super) fn is_large(number: u64) -> bool {
 }
 
 /// Returns a worker's resources. Two jobs can share the device `1` of a large worker.
-pub(super) fn offered(number: u64) -> Resources {
+pub(super) fn worker_resources(number: u64) -> Resources {
     let (devices, gib): (&[&str], u64) = match number {
         _ if is_large(number) => (&["0", "1", "1"], 8),
         2 | 3 => (&["0"], 4),
@@ -24,7 +24,7 @@ pub(super) fn offered(number: u64) -> Resources {
 }
 
 /// Gives a job the largest size.
-pub(in crate::sim) fn large(options: Options) -> Options {
+pub(in crate::sim) fn with_largest_size(options: Options) -> Options {
     with_size(options, 2)
 }
 
@@ -38,11 +38,11 @@ pub(super) fn with_size(options: Options, draw: u8) -> Options {
         2 => (Some(LARGE_SLOTS), &[("gpu", 2), (MEMORY, 6 << 30)]),
         _ => return options,
     };
-    sized(options, slots, needs)
+    with_needs(options, slots, needs)
 }
 
 /// Gives a job these slots and needs.
-pub(in crate::sim) fn sized(
+pub(in crate::sim) fn with_needs(
     options: Options,
     slots: Option<u32>,
     needs: &[(&str, u64)],

@@ -36,7 +36,7 @@ fn saves_steps(id: JobId) -> bool {
 }
 
 /// Draws a client's request.
-pub(super) fn draw(now: u64, rng: &mut Rng) -> Request {
+pub(super) fn random_request(now: u64, rng: &mut Rng) -> Request {
     let number = rng.u8(NUMBERS);
     let ids = vec![workflows::id(now, number)];
     match rng.u32(0..16) {
@@ -98,12 +98,12 @@ pub(super) struct StepRunner {
     has_checkpoints: BTreeMap<Fence, bool>,
     runs: BTreeMap<Fence, Run>,
     /// Requests that a slow network or a faulty program sends later. Their responses are ignored.
-    strays: Vec<(u64, Request)>,
+    late_requests: Vec<(u64, Request)>,
     events: Vec<StepEvent>,
 }
 
 impl StepRunner {
-    pub(super) fn assigned(&mut self, assignment: &Assignment) {
+    pub(super) fn on_assigned(&mut self, assignment: &Assignment) {
         if saves_steps(assignment.id) {
             self.has_checkpoints.insert(assignment.fence, assignment.details().has_checkpoints);
             keep_last(&mut self.has_checkpoints, RUNS_MAX);
@@ -132,20 +132,21 @@ impl StepRunner {
     }
 
     pub(super) fn wake_at(&self) -> u64 {
-        let all = self.runs.values().flat_map(|run| &run.next).chain(&self.strays);
+        let all = self.runs.values().flat_map(|run| &run.next).chain(&self.late_requests);
         all.map(|(at, _)| *at).min().unwrap_or(u64::MAX)
     }
 
     /// Returns the requests that are due, each with the fence of the run that awaits its response.
     pub(super) fn take_due(&mut self, now: u64) -> Vec<(Option<Fence>, Request)> {
-        let strays = self.strays.extract_if(.., |(at, _)| *at <= now).map(|(_, it)| (None, it));
+        let strays =
+            self.late_requests.extract_if(.., |(at, _)| *at <= now).map(|(_, it)| (None, it));
         let own = self.runs.iter_mut().filter_map(|(fence, run)| {
             Some((Some(*fence), run.next.take_if(|(at, _)| *at <= now)?.1))
         });
         strays.chain(own).collect()
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         fence: Fence,
         request: &Request,
@@ -170,14 +171,15 @@ impl StepRunner {
         };
         if write.operation != Operation::ClaimStep {
             self.events.push(StepEvent::Acknowledged((**write).clone()));
-            self.maybe_stray(write, now, rng);
+            self.maybe_send_late(write, now, rng);
         }
         match write.operation {
             Operation::ClaimStep if found.is_empty() => self.execute(fence, run, now, rng),
             Operation::SaveStep => {
                 run.version += 1;
                 let write = CheckpointWrite::new((run.job, fence), Operation::SaveCursor, CURSOR);
-                let write = CheckpointWrite { value: value(rng), version: run.version, ..write };
+                let write =
+                    CheckpointWrite { value: random_value(rng), version: run.version, ..write };
                 self.send(fence, run, now, write);
             }
             Operation::ClaimStep | Operation::SaveCursor => {
@@ -206,7 +208,12 @@ impl StepRunner {
         let name = step_name(run.step);
         let write = CheckpointWrite::new((run.job, fence), Operation::SaveStep, &name);
         self.events.push(StepEvent::Executed(fence, name));
-        self.send(fence, run, now + rng.u64(0..60), CheckpointWrite { value: value(rng), ..write });
+        self.send(
+            fence,
+            run,
+            now + rng.u64(0..60),
+            CheckpointWrite { value: random_value(rng), ..write },
+        );
     }
 
     fn send(&mut self, fence: Fence, run: Run, at: u64, write: CheckpointWrite) {
@@ -215,11 +222,11 @@ impl StepRunner {
     }
 
     /// Sometimes schedules a late copy of a write, or the same write with another value.
-    fn maybe_stray(&mut self, write: &CheckpointWrite, now: u64, rng: &mut Rng) {
-        if self.strays.len() < RUNS_MAX && rng.u32(0..6) == 0 {
-            let value = if rng.bool() { value(rng) } else { write.value.clone() };
+    fn maybe_send_late(&mut self, write: &CheckpointWrite, now: u64, rng: &mut Rng) {
+        if self.late_requests.len() < RUNS_MAX && rng.u32(0..6) == 0 {
+            let value = if rng.bool() { random_value(rng) } else { write.value.clone() };
             let write = Box::new(CheckpointWrite { value, ..write.clone() });
-            self.strays.push((now + rng.u64(0..300), Request::WriteCheckpoint(write)));
+            self.late_requests.push((now + rng.u64(0..300), Request::WriteCheckpoint(write)));
         }
     }
 }
@@ -228,6 +235,6 @@ fn step_name(step: usize) -> String {
     format!("step-{step}")
 }
 
-fn value(rng: &mut Rng) -> Bytes {
+fn random_value(rng: &mut Rng) -> Bytes {
     Bytes::copy_from_slice(&rng.u64(..).to_be_bytes())
 }

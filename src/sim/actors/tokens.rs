@@ -77,7 +77,7 @@ pub(in crate::sim) struct Coverage {
 #[derive(Debug)]
 pub(in crate::sim) struct TokenUser {
     rng: Rng,
-    pub(in crate::sim) calling: Calling<Purpose>,
+    pub(in crate::sim) calls: Calling<Purpose>,
     phase: Phase,
     next_at: u64,
     token: TokenId,
@@ -93,7 +93,7 @@ impl TokenUser {
     pub(in crate::sim) fn new(seed: u64, nodes: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         Self {
-            calling: Calling::new(nodes, rng.u64(..)),
+            calls: Calling::new(nodes, rng.u64(..)),
             phase: Phase::Idle,
             next_at: 0,
             token: random_token_id(&mut rng),
@@ -115,14 +115,14 @@ impl TokenUser {
         level: Level,
         checker: &mut RevocationChecker,
     ) -> Result<Vec<(Sending, Option<TokenId>)>, Violation> {
-        for done in self.calling.take_done() {
+        for done in self.calls.take_done() {
             self.finish(&done)?;
         }
         if more && now >= self.next_at {
             self.advance(now, level, checker);
         }
         let mut sendings = Vec::new();
-        self.calling.step(now, up, &mut sendings);
+        self.calls.step(now, up, &mut sendings);
         let with_credential = |sending: Sending| {
             let credential = self.credential_of(&sending.request);
             (sending, credential)
@@ -131,7 +131,7 @@ impl TokenUser {
     }
 
     pub(in crate::sim) fn wake_at(&self, more: bool) -> u64 {
-        self.calling.wake_at().min(if more { self.next_at } else { u64::MAX })
+        self.calls.wake_at().min(if more { self.next_at } else { u64::MAX })
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests are direct writes")]
@@ -145,14 +145,14 @@ impl TokenUser {
 
     fn advance(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
         let pause_ms_max = match self.phase {
-            Phase::Idle if self.calling.is_empty() => {
+            Phase::Idle if self.calls.is_empty() => {
                 self.add_token(now);
                 100
             }
             Phase::Idle | Phase::Adding => 100,
             Phase::Valid { writes_left: 0 } => {
                 let request = Request::ChangeKeys(KeyChange::Revoke(self.token));
-                self.calling.begin(Purpose::Revoke, request, now, TIMEOUT, 0);
+                self.calls.begin(Purpose::Revoke, request, now, TIMEOUT, 0);
                 self.phase = Phase::Revoking { writes_left: self.rng.u32(1..6) };
                 3
             }
@@ -189,12 +189,12 @@ impl TokenUser {
             expires_ms: None,
         };
         let request = Request::ChangeKeys(KeyChange::Add(Box::new(token)));
-        self.calling.begin(Purpose::Add, request, now, TIMEOUT, 0);
+        self.calls.begin(Purpose::Add, request, now, TIMEOUT, 0);
         self.phase = Phase::Adding;
     }
 
     fn write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
-        if self.calling.len() >= CALLS_MAX {
+        if self.calls.len() >= CALLS_MAX {
             return;
         }
         let own_job = self.rng.choice(&self.jobs).copied();
@@ -224,9 +224,9 @@ impl TokenUser {
         // Forget the leader. Writes can then reach a new leader while the revocation is still
         // pending on the old leader.
         if self.rng.u32(0..4) == 0 {
-            self.calling.meet_anew(self.rng.u64(..));
+            self.calls.meet_anew(self.rng.u64(..));
         }
-        self.calling.begin(purpose, request, now, TIMEOUT, 0);
+        self.calls.begin(purpose, request, now, TIMEOUT, 0);
     }
 
     fn new_job(

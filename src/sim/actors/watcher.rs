@@ -54,7 +54,7 @@ impl Told {
     }
 
     /// Returns the events in `(after, to]`, or `None` if some are unknown.
-    fn between(&self, watch: &Watch, after: Position, to: Position) -> Option<Vec<Event>> {
+    fn events_between(&self, watch: &Watch, after: Position, to: Position) -> Option<Vec<Event>> {
         if after < Position::before(self.first) {
             return None;
         }
@@ -78,7 +78,7 @@ impl Told {
 pub struct Watcher {
     nodes: u64,
     rng: Rng,
-    calling: Calling<()>,
+    calls: Calling<()>,
     watch: Watch,
     next_at: u64,
     /// Events received and verified.
@@ -96,7 +96,7 @@ impl Watcher {
         let no_progress = rng.bool();
         Self {
             nodes,
-            calling: Calling::new(nodes, rng.u64(..)),
+            calls: Calling::new(nodes, rng.u64(..)),
             rng,
             watch: Watch { oldest: true, queue, no_progress, ..Watch::default() },
             next_at: 0,
@@ -115,8 +115,8 @@ impl Watcher {
         history: &Told,
         sendings: &mut Vec<Sending>,
     ) -> Result<(), Violation> {
-        self.settle(history)?;
-        if more && now >= self.next_at && self.calling.is_empty() {
+        self.process_finished_calls(history)?;
+        if more && now >= self.next_at && self.calls.is_empty() {
             self.next_at = now + self.rng.u64(1..200);
             let request = if self.rng.u32(0..4) == 0 {
                 self.rereads.ask(&mut self.rng)
@@ -125,16 +125,16 @@ impl Watcher {
                 Request::Watch(Watch { wait_ms, ..self.watch.clone() })
             };
             let node = NodeId(self.rng.u64(1..=self.nodes));
-            self.calling.begin_at((), request, Some(node), now, REQUEST_TIMEOUT, 0);
+            self.calls.begin_at((), request, Some(node), now, REQUEST_TIMEOUT, 0);
         }
-        self.calling.step(now, up, sendings);
-        self.settle(history)
+        self.calls.step(now, up, sendings);
+        self.process_finished_calls(history)
     }
 
-    fn settle(&mut self, history: &Told) -> Result<(), Violation> {
-        for done in self.calling.take_done() {
+    fn process_finished_calls(&mut self, history: &Told) -> Result<(), Violation> {
+        for done in self.calls.take_done() {
             match done.result {
-                Ok(Reply::Watched(watched)) => self.take(&watched, history)?,
+                Ok(Reply::Watched(watched)) => self.check_response(&watched, history)?,
                 Ok(Reply::ReadAt { index, reply }) => {
                     self.rereads.take(&done.request, index, *reply)?;
                 }
@@ -160,7 +160,7 @@ impl Watcher {
     }
 
     /// Checks a response against the actual events.
-    fn take(&mut self, watched: &Watched, history: &Told) -> Result<(), Violation> {
+    fn check_response(&mut self, watched: &Watched, history: &Told) -> Result<(), Violation> {
         let Watched { events, next } = watched;
         if let Some(after) = self.watch.after {
             if *next < after {
@@ -168,7 +168,7 @@ impl Watcher {
                     "a watch went back from position {after} to {next}; expected it to advance"
                 ));
             }
-            if let Some(expected) = history.between(&self.watch, after, *next)
+            if let Some(expected) = history.events_between(&self.watch, after, *next)
                 && expected != *events
             {
                 return Err(format!(
@@ -187,22 +187,22 @@ impl Watcher {
     /// Returns the time of its next step.
     #[must_use]
     pub fn wake_at(&self, more: bool) -> u64 {
-        let own = if more && self.calling.is_empty() { self.next_at } else { u64::MAX };
-        own.min(self.calling.wake_at())
+        let own = if more && self.calls.is_empty() { self.next_at } else { u64::MAX };
+        own.min(self.calls.wake_at())
     }
 
     pub fn answered(&mut self, corr: u64, reply: Reply, now: u64) {
-        self.calling.answered(corr, reply, now);
+        self.calls.answered(corr, reply, now);
     }
 
     /// Handles a node's death.
     pub fn broke(&mut self, node: NodeId, now: u64) {
-        self.calling.broke(node, now);
+        self.calls.broke(node, now);
     }
 
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.calling.is_empty()
+        self.calls.is_empty()
     }
 
     /// Returns the number of historical reads that matched an earlier read.
@@ -222,7 +222,7 @@ impl Watcher {
 mod tests {
     use super::*;
 
-    fn at(index: u64, n: u32) -> Position {
+    fn position_at(index: u64, n: u32) -> Position {
         Position { index: Index(index), n }
     }
 
@@ -239,20 +239,31 @@ mod tests {
 
     fn check_events(events: Vec<Event>, next: Position) -> Result<(), Violation> {
         let mut watcher = Watcher::new(1, 3);
-        watcher.watch = Watch { after: Some(at(5, 1)), ..Watch::default() };
-        watcher.take(&Watched { events, next }, &history())
+        watcher.watch = Watch { after: Some(position_at(5, 1)), ..Watch::default() };
+        watcher.check_response(&Watched { events, next }, &history())
     }
 
     #[test]
     fn gap_repetition_and_difference_are_found() {
-        let whole = || vec![event(at(5, 2), 1, What::Failed), event(at(7, 1), 2, What::Completed)];
-        assert_eq!(check_events(whole(), at(8, 0)), Ok(()));
-        assert_eq!(check_events(Vec::new(), at(5, 1)), Ok(()));
-        assert!(check_events(whole().split_off(1), at(8, 0)).is_err(), "a gap");
-        assert!(check_events([whole(), whole()].concat(), at(8, 0)).is_err(), "a repetition");
-        assert!(check_events(Vec::new(), at(8, 0)).is_err(), "passed over");
-        let other = event(at(7, 1), 2, What::Failed);
-        assert!(check_events(vec![whole().remove(0), other], at(8, 0)).is_err(), "a difference");
-        assert!(check_events(Vec::new(), at(5, 0)).unwrap_err().contains("went back"));
+        let whole = || {
+            vec![
+                event(position_at(5, 2), 1, What::Failed),
+                event(position_at(7, 1), 2, What::Completed),
+            ]
+        };
+        assert_eq!(check_events(whole(), position_at(8, 0)), Ok(()));
+        assert_eq!(check_events(Vec::new(), position_at(5, 1)), Ok(()));
+        assert!(check_events(whole().split_off(1), position_at(8, 0)).is_err(), "a gap");
+        assert!(
+            check_events([whole(), whole()].concat(), position_at(8, 0)).is_err(),
+            "a repetition"
+        );
+        assert!(check_events(Vec::new(), position_at(8, 0)).is_err(), "passed over");
+        let other = event(position_at(7, 1), 2, What::Failed);
+        assert!(
+            check_events(vec![whole().remove(0), other], position_at(8, 0)).is_err(),
+            "a difference"
+        );
+        assert!(check_events(Vec::new(), position_at(5, 0)).unwrap_err().contains("went back"));
     }
 }

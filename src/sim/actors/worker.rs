@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{Ask, Profile, Runs, Source, Timing};
+use crate::client::worker_protocol::{CallTag, JobSource, Profile, RunnerKind, Timing};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{Assignment, Serves};
@@ -21,7 +21,7 @@ use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::resources;
 use crate::sim::actors::steps::StepRunner;
 use crate::sim::actors::worker_clock::WorkerClock;
-use crate::sim::actors::worker_process::{Call, Legacy, Process};
+use crate::sim::actors::worker_process::{Call, InheritedState, Process};
 use crate::sim::checks::checkpoints::StepEvent;
 use crate::sim::checks::holders::Holders;
 use crate::sim::checks::worker_leases::{Observation, WorkerLeases};
@@ -66,7 +66,7 @@ const FORGET_AFTER_MS: std::ops::Range<u64> = 2500..7000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// A request of the worker protocol.
-    Duty(Ask),
+    Protocol(CallTag),
     Progress,
     /// A request for checkpoints, and the attempt that awaits the response.
     Checkpoint(Option<Fence>),
@@ -101,8 +101,8 @@ pub struct Worker {
     profile: Profile,
     /// `None` while the worker is dead.
     process: Option<Process>,
-    legacy: Legacy,
-    calling: Calling<Purpose>,
+    inherited: InheritedState,
+    calls: Calling<Purpose>,
     /// The attempts that were running after the last step. The flag is set if the worker is
     /// responsible for the attempt.
     running: Vec<(JobId, Fence, bool)>,
@@ -118,10 +118,10 @@ pub struct Worker {
     acknowledged: Option<(Incarnation, u64)>,
     /// The incarnation of the current or pending registration. The worker itself has superseded all
     /// earlier incarnations.
-    start: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     leaves: bool,
     reports: u64,
-    home: Option<HostNode>,
+    host_node: Option<HostNode>,
     clock: WorkerClock,
     leases: WorkerLeases,
     steps: StepRunner,
@@ -144,17 +144,17 @@ impl Worker {
         };
         let is_large = resources::is_large(number);
         let profile = Profile {
-            resources: resources::offered(number),
+            resources: resources::worker_resources(number),
             selection: Selection::default(),
             worker: name(number),
             // The first worker of each kind has all tags. Otherwise some jobs would never finish.
             tags: if number < 3 { tagged() } else { Tags::default() },
             slots: rng.u32(if is_large { resources::LARGE_SLOTS } else { 1 }..6),
-            source: Source::LongPoll,
+            source: JobSource::LongPoll,
             runs: if serves == Serves::Commands || rng.bool() {
-                Runs::Commands
+                RunnerKind::Commands
             } else {
-                Runs::Handlers
+                RunnerKind::Handlers
             },
             serves,
             timing: Timing::default(),
@@ -162,23 +162,23 @@ impl Worker {
         };
         Self {
             number,
-            behaviour: JobBehaviour::draw(&mut rng),
-            calling: Calling::new(nodes, rng.u64(..)),
-            clock: WorkerClock::draw(&mut rng),
+            behaviour: JobBehaviour::random(&mut rng),
+            calls: Calling::new(nodes, rng.u64(..)),
+            clock: WorkerClock::random(&mut rng),
             rng,
             profile,
             process: None,
-            legacy: Legacy::default(),
+            inherited: InheritedState::default(),
             running: Vec::new(),
             late: Vec::new(),
             asleep_until: 0,
             due: 0,
             waiting: Vec::new(),
             acknowledged: None,
-            start: None,
+            incarnation: None,
             leaves: false,
             reports: 0,
-            home: None,
+            host_node: None,
             leases: WorkerLeases::default(),
             steps: StepRunner::default(),
             disconnected_until: 0,
@@ -190,20 +190,20 @@ impl Worker {
     /// with the node.
     #[must_use]
     pub fn built_into(mut self, node: NodeId) -> Self {
-        self.profile.source = Source::Replica;
-        self.home = Some(HostNode { node, ..HostNode::default() });
+        self.profile.source = JobSource::Replica;
+        self.host_node = Some(HostNode { node, ..HostNode::default() });
         self
     }
 
     /// Returns the node that the worker is built into.
     #[must_use]
     pub fn home(&self) -> Option<NodeId> {
-        self.home.as_ref().map(|home| home.node)
+        self.host_node.as_ref().map(|home| home.node)
     }
 
     /// Receives the replica's notices. `view` is set if the replica's view has changed.
     pub fn noticed(&mut self, notices: Vec<Notice>, view: Option<&View>) {
-        let Some(home) = &mut self.home else { return };
+        let Some(home) = &mut self.host_node else { return };
         home.notices.extend(notices);
         if let Some(view) = view {
             home.is_ready = view.ready;
@@ -216,7 +216,7 @@ impl Worker {
 
     /// Returns the incarnation that the replica must know before the worker registers.
     pub fn announcement(&mut self) -> Option<(NodeId, WorkerId, Incarnation)> {
-        let home = self.home.as_mut()?;
+        let home = self.host_node.as_mut()?;
         let incarnation = home.announcement.take()?;
         Some((home.node, self.profile.worker.clone(), incarnation))
     }
@@ -229,17 +229,17 @@ impl Worker {
     /// Returns two counts: all accepted reports, and accepted reports for command jobs.
     #[must_use]
     pub fn reports(&self) -> (u64, u64) {
-        (self.reports, if self.profile.runs == Runs::Commands { self.reports } else { 0 })
+        (self.reports, if self.profile.runs == RunnerKind::Commands { self.reports } else { 0 })
     }
 
     /// Crashes, losing all state, and restarts later under the same name.
     pub fn die(&mut self, now: u64, until: u64, recorder: &mut Recorder, holders: &mut Holders) {
-        for done in self.calling.forget() {
-            self.write_reports(&done, now, recorder);
+        for done in self.calls.forget() {
+            self.record_reports(&done, now, recorder);
         }
         holders.leave_all(self.number);
-        if let Some(process) = self.process.take().filter(|_| self.home.is_some()) {
-            self.legacy = process.into_legacy(self.leaves);
+        if let Some(process) = self.process.take().filter(|_| self.host_node.is_some()) {
+            self.inherited = process.into_inherited(self.leaves);
         }
         self.keep_node();
         self.leases.reset();
@@ -248,7 +248,7 @@ impl Worker {
         self.late.clear();
         self.waiting.clear();
         self.acknowledged = None;
-        self.start = None;
+        self.incarnation = None;
         self.leaves = false;
         self.wake(until);
     }
@@ -256,7 +256,7 @@ impl Worker {
     /// Gives a dead worker a new name, unless it is built into a node. The old name never returns,
     /// so a delayed `worker forget` cannot end the attempts of a live process.
     pub(super) fn replace_host(&mut self, now: u64) {
-        if self.home.is_none() {
+        if self.host_node.is_none() {
             let name =
                 WorkerId::new(&format!("sim-{}-{now}", self.number)).expect("the name is valid");
             let former = std::mem::replace(&mut self.profile.worker, name);
@@ -292,7 +292,7 @@ impl Worker {
 
     pub fn die_with_node(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
         self.die(now, u64::MAX, recorder, holders);
-        self.home = self.home().map(|node| HostNode { node, ..HostNode::default() });
+        self.host_node = self.home().map(|node| HostNode { node, ..HostNode::default() });
     }
 
     /// Pauses the worker without notifying it.
@@ -306,8 +306,8 @@ impl Worker {
     pub fn trouble_guard(&mut self, frozen_until: Option<u64>) {
         let Some(guard) = self.process.as_mut().and_then(Process::guard) else { return };
         match frozen_until {
-            Some(until) => guard.frozen_until = self.clock.local(until),
-            None => guard.die(),
+            Some(until) => guard.frozen_until = self.clock.to_local(until),
+            None => guard.crash(),
         }
         self.due = 0;
     }
@@ -315,24 +315,26 @@ impl Worker {
     /// Stops the worker gracefully, and then its node. If `signals_all` is set, the guard and the
     /// commands also get the signal. Returns whether the node must wait.
     pub fn stop_with_node(&mut self, signals_all: bool, now: u64) -> bool {
-        let (Some(process), Some(home)) = (&mut self.process, &mut self.home) else { return false };
+        let (Some(process), Some(home)) = (&mut self.process, &mut self.host_node) else {
+            return false;
+        };
         if let Some(guard) = process.guard().filter(|_| signals_all) {
-            guard.signal_all(self.clock.local(now));
+            guard.signal_all(self.clock.to_local(now));
         }
         home.is_stopping = true;
-        self.leave();
+        self.request_stop();
         true
     }
 
     /// Cancels its node's shutdown.
     pub fn keep_node(&mut self) {
-        self.home.iter_mut().for_each(|home| home.is_stopping = false);
+        self.host_node.iter_mut().for_each(|home| home.is_stopping = false);
     }
 
     /// Returns the node that was waiting for this worker, once the worker has stopped. Later calls
     /// return `None`.
     pub fn stopped(&mut self) -> Option<NodeId> {
-        let home = self.home.as_mut()?;
+        let home = self.host_node.as_mut()?;
         std::mem::take(&mut home.has_stopped).then_some(home.node)
     }
 
@@ -350,13 +352,13 @@ impl Worker {
         if self.sleeps(now) {
             self.waiting.push((corr, reply));
         } else {
-            self.calling.answered(corr, reply, now);
+            self.calls.answered(corr, reply, now);
         }
     }
 
     /// Handles a node's death.
     pub fn broke(&mut self, node: NodeId, now: u64) {
-        self.calling.broke(node, now);
+        self.calls.broke(node, now);
     }
 
     /// Runs one step and returns the attempts that it started. Stopped attempts are released
@@ -369,8 +371,8 @@ impl Worker {
         holders: &mut Holders,
     ) -> Result<Vec<Fence>, Violation> {
         let (is_awake, clock) = (!self.sleeps(now), self.clock);
-        let local = clock.local(now);
-        self.expose_attempts(now);
+        let local = clock.to_local(now);
+        self.mark_attempts_at_risk(now);
         if is_awake {
             self.prepare(now, recorder)?;
         }
@@ -380,45 +382,45 @@ impl Worker {
         };
         let named = |what| format!("{} {what}", self.profile.worker);
         let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
-        let lease_ms = |fence| clock.local(self.leases.lease_ms(fence));
+        let lease_ms = |fence| clock.to_local(self.leases.lease_ms(fence));
         attended
             .try_for_each(|(_, fence, _)| process.check_lease(*fence, lease_ms(*fence), local))
             .map_err(named)?;
         let calls = if is_awake {
             let calls = process.step(local).map_err(named)?;
-            self.due = clock.simulated(process.wake_at(local));
+            self.due = clock.to_simulated(process.wake_at(local));
             calls
         } else {
             process.sleep(local);
             let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(local));
-            self.due = clock.simulated(guard).min(self.asleep_until);
+            self.due = clock.to_simulated(guard).min(self.asleep_until);
             Vec::new()
         };
-        let (running, has_ended) = (process.running(is_awake, local), process.has_ended());
+        let (running, has_ended) = (process.running_attempts(is_awake, local), process.has_ended());
         calls.into_iter().for_each(|call| self.call(call, now, recorder));
-        let started = self.follow(running, now, holders);
+        let started = self.update_running(running, now, holders);
         for (job, fence, _) in self.running.iter().filter(|it| started.contains(&it.1)) {
-            self.leases.started(*fence);
+            self.leases.on_started(*fence);
             self.steps.start(*job, *fence, now, &mut self.rng);
         }
-        self.expose_attempts(now);
+        self.mark_attempts_at_risk(now);
         self.running.iter().for_each(|(job, fence, _)| self.leases.protect(*job, *fence));
         if has_ended {
-            let with_node = self.home.as_ref().is_some_and(|home| home.is_stopping);
+            let with_node = self.host_node.as_ref().is_some_and(|home| home.is_stopping);
             let until = if with_node { u64::MAX } else { now + self.rng.u64(0..4000) };
             self.die(now, until, recorder, holders);
-            self.home.iter_mut().for_each(|home| home.has_stopped = with_node);
+            self.host_node.iter_mut().for_each(|home| home.has_stopped = with_node);
         }
         Ok(started)
     }
 
     /// Records which attempts may be lost before the worker's next step.
-    fn expose_attempts(&mut self, now: u64) {
-        let local = self.clock.local(now);
+    fn mark_attempts_at_risk(&mut self, now: u64) {
+        let local = self.clock.to_local(now);
         let has_trouble = self.process.as_mut().is_some_and(|it| it.take_guard_failure(local));
         let until = match has_trouble || self.leaves {
             true => u64::MAX,
-            false => self.clock.local(now.max(self.asleep_until)),
+            false => self.clock.to_local(now.max(self.asleep_until)),
         };
         self.leases.expose(self.running.iter().map(|(_, fence, _)| *fence), until);
     }
@@ -444,7 +446,7 @@ impl Worker {
     pub fn send(&mut self, now: u64, up: Up<'_>, sendings: &mut Vec<Sending>) {
         if !self.sleeps(now) {
             let mut lost = Vec::new();
-            self.calling.step(
+            self.calls.step(
                 now,
                 up,
                 if now < self.disconnected_until { &mut lost } else { sendings },
@@ -455,7 +457,7 @@ impl Worker {
     /// Returns the time of its next step.
     #[must_use]
     pub fn wake_at(&self) -> u64 {
-        let calls = self.late.iter().map(|(at, _)| *at).fold(self.calling.wake_at(), u64::min);
+        let calls = self.late.iter().map(|(at, _)| *at).fold(self.calls.wake_at(), u64::min);
         calls.min(self.steps.wake_at()).max(self.asleep_until).min(self.due)
     }
 
@@ -467,40 +469,40 @@ impl Worker {
                 _ => 0,
             };
             let first = Incarnation::first(Millis(now.saturating_sub(set_back)), self.rng.u64(..));
-            if self.home.is_none() || self.rng.u32(0..SECRET_LOST_ONE_IN) == 0 {
+            if self.host_node.is_none() || self.rng.u32(0..SECRET_LOST_ONE_IN) == 0 {
                 self.profile.process = self.profile.process.map(|_| new_secret(&mut self.rng));
             }
-            let local = self.clock.local(now);
-            let (profile, legacy) = (self.profile.clone(), std::mem::take(&mut self.legacy));
+            let local = self.clock.to_local(now);
+            let (profile, legacy) = (self.profile.clone(), std::mem::take(&mut self.inherited));
             self.process =
                 Some(Process::new(profile, first, self.behaviour, legacy, local, self.rng.fork()));
         }
         for (corr, reply) in std::mem::take(&mut self.waiting) {
-            self.calling.answered(corr, reply, now);
+            self.calls.answered(corr, reply, now);
         }
-        self.settle(now, recorder)?;
-        let notices = self.home.as_mut().map(|home| std::mem::take(&mut home.notices));
+        self.process_finished_calls(now, recorder)?;
+        let notices = self.host_node.as_mut().map(|home| std::mem::take(&mut home.notices));
         for notice in notices.into_iter().flatten() {
             let assignments = match &notice {
                 Notice::Begin { assignment, .. } => std::slice::from_ref(assignment),
                 Notice::Held { assignments, .. } => assignments,
                 Notice::End { .. } | Notice::Leader => &[],
             };
-            self.write_assignments(assignments, recorder.moment(now), now, recorder);
+            self.record_assignments(assignments, recorder.moment(now), now, recorder);
             self.deliver(Input::Notice(notice));
         }
         if let Some((_, worker)) = self.replaced.take_if(|(at, _)| *at <= now) {
             let (request, began) = (Request::ForgetWorker { worker }, recorder.moment(now));
-            self.calling.begin(Purpose::Forget, request, now, Duration::from_secs(6), began);
+            self.calls.begin(Purpose::Forget, request, now, Duration::from_secs(6), began);
         }
         self.send_late_reports(now, recorder);
         self.report_progress(now, recorder);
         for (fence, request) in self.steps.take_due(now) {
             let (purpose, began) = (Purpose::Checkpoint(fence), recorder.moment(now));
-            self.calling.begin(purpose, request, now, Duration::from_secs(2), began);
+            self.calls.begin(purpose, request, now, Duration::from_secs(2), began);
         }
         if self.rng.u32(0..LEAVES_ONE_IN) == 0 {
-            self.leave();
+            self.request_stop();
         }
         Ok(())
     }
@@ -512,26 +514,26 @@ impl Worker {
         }
     }
 
-    fn leave(&mut self) {
+    fn request_stop(&mut self) {
         self.leaves = true;
         let grace = Duration::from_millis(self.rng.u64(0..GRACE_MS_MAX));
         self.deliver(Input::Stop(grace));
     }
 
     /// Makes a call as a real worker's runtime does.
-    fn call(&mut self, (ask, request, timeout): Call, now: u64, recorder: &mut Recorder) {
-        if self.home.as_ref().is_some_and(|home| !home.is_ready) && needs_ready(&request) {
-            return self.deliver(Input::Answer(ask, Err(not_ready(&request))));
+    fn call(&mut self, (tag, request, timeout): Call, now: u64, recorder: &mut Recorder) {
+        if self.host_node.as_ref().is_some_and(|home| !home.is_ready) && needs_ready(&request) {
+            return self.deliver(Input::Response(tag, Err(not_ready(&request))));
         }
-        if let Ask::Register { incarnation, .. } = ask {
-            self.start = Some(incarnation);
-            self.home.iter_mut().for_each(|home| home.announcement = Some(incarnation));
+        if let CallTag::Register { incarnation, .. } = tag {
+            self.incarnation = Some(incarnation);
+            self.host_node.iter_mut().for_each(|home| home.announcement = Some(incarnation));
         }
-        self.calling.begin(Purpose::Duty(ask), request, now, timeout, recorder.moment(now));
+        self.calls.begin(Purpose::Protocol(tag), request, now, timeout, recorder.moment(now));
     }
 
     /// Updates the running attempts, and returns the attempts that started since the last step.
-    fn follow(
+    fn update_running(
         &mut self,
         running: Vec<(JobId, Fence, bool)>,
         now: u64,
@@ -544,10 +546,10 @@ impl Worker {
                 holders.leave(self.number, job);
             }
             if still.is_none() {
-                self.leases.stopped(fence);
+                self.leases.on_stopped(fence);
                 self.schedule_late_report(job, fence, now);
                 if self.rng.u32(0..1000) < self.behaviour.leave_permille {
-                    self.leave();
+                    self.request_stop();
                 }
             }
         }
@@ -577,7 +579,7 @@ impl Worker {
             if recorder.open(update.job) {
                 let began = recorder.moment(now);
                 let request = Request::UpdateJobStatus(update);
-                self.calling.begin(Purpose::Late, request, now, Duration::from_secs(6), began);
+                self.calls.begin(Purpose::Late, request, now, Duration::from_secs(6), began);
             }
         }
     }
@@ -594,39 +596,45 @@ impl Worker {
         let report = ProgressReport { job, fence, percent, note };
         let request = Request::ReportProgress(report);
         let began = recorder.moment(now);
-        self.calling.begin(Purpose::Progress, request, now, Duration::from_secs(2), began);
+        self.calls.begin(Purpose::Progress, request, now, Duration::from_secs(2), began);
     }
 
     /// Processes the finished calls.
-    fn settle(&mut self, now: u64, recorder: &mut Recorder) -> Result<(), Violation> {
-        for done in self.calling.take_done() {
-            self.write_reports(&done, now, recorder);
+    fn process_finished_calls(
+        &mut self,
+        now: u64,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        for done in self.calls.take_done() {
+            self.record_reports(&done, now, recorder);
             if let Ok(Reply::Reserved(assignments)) = &done.result {
-                self.write_assignments(assignments, done.began, now, recorder);
+                self.record_assignments(assignments, done.began, now, recorder);
             }
             if let Purpose::Checkpoint(Some(fence)) = done.tag {
-                self.steps.answered(fence, &done.request, &done.result, now, &mut self.rng);
+                self.steps.on_response(fence, &done.request, &done.result, now, &mut self.rng);
             }
-            if let Purpose::Duty(ask) = done.tag {
-                self.judge(ask, &done.result, now)?;
+            if let Purpose::Protocol(tag) = done.tag {
+                self.check_lease_grant(tag, &done.result, now)?;
                 if let Ok(reply) = &done.result {
-                    self.follow_leases(ask, &done.request, reply, now);
+                    self.track_leases(tag, &done.request, reply, now);
                 }
-                self.deliver(Input::Answer(ask, done.result));
+                self.deliver(Input::Response(tag, done.result));
             }
         }
         Ok(())
     }
 
-    fn follow_leases(&mut self, ask: Ask, request: &Request, reply: &Reply, now: u64) {
+    fn track_leases(&mut self, tag: CallTag, request: &Request, reply: &Reply, now: u64) {
         let own = self.process.as_ref().map(Process::incarnation);
-        if let Ask::Heartbeat { incarnation, sent, .. } | Ask::Register { incarnation, sent } = ask
+        if let CallTag::Heartbeat { incarnation, sent, .. }
+        | CallTag::Register { incarnation, sent } = tag
             && own == Some(incarnation)
         {
             // A worker ignores the time of a registration that is answered late.
-            let is_late = sent.after(Timing::default().heartbeat) <= Moment(self.clock.local(now));
-            if matches!(ask, Ask::Heartbeat { .. }) || !is_late {
-                self.leases.acknowledged(sent.0);
+            let is_late =
+                sent.after(Timing::default().heartbeat) <= Moment(self.clock.to_local(now));
+            if matches!(tag, CallTag::Heartbeat { .. }) || !is_late {
+                self.leases.on_acknowledged(sent.0);
             }
             if let Reply::LeasesRenewed { leases, .. } = reply {
                 leases
@@ -641,30 +649,31 @@ impl Worker {
                     .err()
                     .is_none_or(|no| matches!(no.code, Code::StaleFence | Code::NotFound))
                 {
-                    self.leases.reported(update.fence);
+                    self.leases.on_reported(update.fence);
                 }
             }
         }
     }
 
     /// An acknowledged request grants a 3 s lease from its send time, even if the leader changes.
-    fn judge(
+    fn check_lease_grant(
         &mut self,
-        ask: Ask,
+        tag: CallTag,
         result: &Result<Reply, Error>,
         now: u64,
     ) -> Result<(), Violation> {
-        let (Ask::Heartbeat { incarnation, sent, .. } | Ask::Register { incarnation, sent }) = ask
+        let (CallTag::Heartbeat { incarnation, sent, .. }
+        | CallTag::Register { incarnation, sent }) = tag
         else {
             return Ok(());
         };
-        if self.start != Some(incarnation) {
+        if self.incarnation != Some(incarnation) {
             return Ok(());
         }
         let before = self.acknowledged.filter(|(start, _)| *start == incarnation);
         match result {
             Ok(_) => {
-                let sent = self.clock.simulated(sent.0);
+                let sent = self.clock.to_simulated(sent.0);
                 let newest = before.map_or(sent, |(_, at)| at.max(sent));
                 self.acknowledged = Some((incarnation, newest));
             }
@@ -687,7 +696,7 @@ impl Worker {
         Ok(())
     }
 
-    fn write_assignments(
+    fn record_assignments(
         &mut self,
         assignments: &[Assignment],
         began: u64,
@@ -696,7 +705,7 @@ impl Worker {
     ) {
         for assignment @ Assignment { id, attempt, fence, .. } in assignments {
             self.leases.record_lease(*fence, assignment.details().lease_ms.unwrap_or_default());
-            self.steps.assigned(assignment);
+            self.steps.on_assigned(assignment);
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
             recorder.write(self.client(), *id, began, Some(now), op);
         }
@@ -705,14 +714,14 @@ impl Worker {
     /// At the end of a round, records each report that has no processed response. The cluster may
     /// have accepted these reports.
     pub fn end_round(&self, recorder: &mut Recorder) {
-        for (request, began) in self.calling.under_way() {
+        for (request, began) in self.calls.under_way() {
             for report in reports(request) {
-                self.write_report(recorder, report, began, None, None);
+                self.record_report(recorder, report, began, None, None);
             }
         }
     }
 
-    fn write_reports(&mut self, done: &Done<Purpose>, now: u64, recorder: &mut Recorder) {
+    fn record_reports(&mut self, done: &Done<Purpose>, now: u64, recorder: &mut Recorder) {
         let updates = reports(&done.request);
         for (at, (update, next)) in updates.iter().enumerate() {
             let outcome = match &done.result {
@@ -730,7 +739,7 @@ impl Worker {
             let is_applied = outcome == Outcome::Known(Reported::Applied);
             self.reports += u64::from(is_applied && !next.is_release());
             let mut write = |returned, outcome| {
-                self.write_report(recorder, (*update, *next), done.began, returned, outcome);
+                self.record_report(recorder, (*update, *next), done.began, returned, outcome);
             };
             match outcome {
                 Outcome::Known(known) => write(Some(now), Some(known)),
@@ -743,7 +752,7 @@ impl Worker {
         }
     }
 
-    fn write_report(
+    fn record_report(
         &self,
         recorder: &mut Recorder,
         (update, next): (&StatusUpdate, NextStep),

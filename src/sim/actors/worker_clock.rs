@@ -15,7 +15,7 @@ pub(super) struct WorkerClock {
 
 impl WorkerClock {
     /// Prefers the slowest clock, because it lets attempts run the longest.
-    pub(super) fn draw(rng: &mut Rng) -> Self {
+    pub(super) fn random(rng: &mut Rng) -> Self {
         let rate = match rng.u32(0..4) {
             0 => EXACT,
             1 => EXACT - DRIFT_MAX,
@@ -25,12 +25,12 @@ impl WorkerClock {
     }
 
     /// Converts a simulated time or duration to this clock.
-    pub(super) fn local(self, ms: u64) -> u64 {
+    pub(super) fn to_local(self, ms: u64) -> u64 {
         ms.checked_mul(self.rate).map_or(u64::MAX, |scaled| scaled / EXACT)
     }
 
     /// Returns the first simulated time at which this clock shows at least `local_ms`.
-    pub(super) fn simulated(self, local_ms: u64) -> u64 {
+    pub(super) fn to_simulated(self, local_ms: u64) -> u64 {
         local_ms.checked_mul(EXACT).map_or(u64::MAX, |scaled| scaled.div_ceil(self.rate))
     }
 }
@@ -43,10 +43,10 @@ mod tests {
     fn timer_fires_as_soon_as_the_clock_reaches_it() {
         for clock in [9_900, 10_000, 10_037, 10_100].map(|rate| WorkerClock { rate }) {
             for local_ms in 100_000_000..100_000_300 {
-                let at = clock.simulated(local_ms);
-                assert!(clock.local(at - 1) < local_ms && local_ms <= clock.local(at));
+                let at = clock.to_simulated(local_ms);
+                assert!(clock.to_local(at - 1) < local_ms && local_ms <= clock.to_local(at));
             }
-            assert_eq!(clock.simulated(u64::MAX), u64::MAX);
+            assert_eq!(clock.to_simulated(u64::MAX), u64::MAX);
         }
     }
 }

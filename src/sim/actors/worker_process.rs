@@ -7,12 +7,12 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{Ask, Order, Profile, Runs, WorkerProtocol};
+use crate::client::worker_protocol::{CallTag, DriverAction, Profile, RunnerKind, WorkerProtocol};
 use crate::jobs::job::Serves;
-use crate::sim::actors::groups::next_step;
+use crate::sim::actors::groups::random_next_step;
 use crate::sim::actors::guard::{Guard, Message};
 use crate::sim::actors::job_behaviour::JobBehaviour;
-use crate::sim::actors::workflows::hangs;
+use crate::sim::actors::workflows::is_hanging_job;
 use crate::sim::checks::worker_conduct::ConductChecker;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, Incarnation, JobId};
@@ -26,13 +26,13 @@ const LINGERS_ONE_IN: u32 = 4;
 const LINGER_MS_MAX: u64 = 12_000;
 
 /// A call to make, with its timeout.
-pub(in crate::sim) type Call = (Ask, Request, Duration);
+pub(in crate::sim) type Call = (CallTag, Request, Duration);
 
 /// The state that outlives a built-in worker's process.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct Legacy {
+pub(in crate::sim) struct InheritedState {
     /// The reports saved in the node's data directory.
-    kept: Option<SavedReports>,
+    saved_reports: Option<SavedReports>,
     conduct: ConductChecker,
 }
 
@@ -40,7 +40,7 @@ pub(in crate::sim) struct Legacy {
 pub(in crate::sim) struct Process {
     rng: Rng,
     behaviour: JobBehaviour,
-    form: Form,
+    runtime: Runtime,
     /// Abandoned handlers that have not stopped, each with its job and the time at which it stops.
     lingering: BTreeMap<Fence, (JobId, u64)>,
     /// Inputs that are not processed yet.
@@ -48,7 +48,7 @@ pub(in crate::sim) struct Process {
 }
 
 #[derive(Debug)]
-enum Form {
+enum Runtime {
     /// Holds each handler's job and finish time.
     Handlers(Box<WorkerProtocol>, BTreeMap<Fence, (JobId, u64)>),
     Commands(Box<Commands>),
@@ -64,7 +64,7 @@ struct Commands {
     unattended: BTreeSet<Fence>,
     /// Set if a guard has exited since the last [`Process::take_guard_failure`].
     has_lost_guard: bool,
-    legacy: Legacy,
+    inherited: InheritedState,
 }
 
 impl Process {
@@ -72,28 +72,29 @@ impl Process {
         profile: Profile,
         first: Incarnation,
         behaviour: JobBehaviour,
-        legacy: Legacy,
+        inherited: InheritedState,
         now: u64,
         mut rng: Rng,
     ) -> Self {
         let seed = rng.u64(..);
-        let form = match profile.runs {
-            Runs::Handlers => {
-                Form::Handlers(Box::new(WorkerProtocol::new(profile, first, seed)), BTreeMap::new())
-            }
-            Runs::Commands => {
+        let runtime = match profile.runs {
+            RunnerKind::Handlers => Runtime::Handlers(
+                Box::new(WorkerProtocol::new(profile, first, seed)),
+                BTreeMap::new(),
+            ),
+            RunnerKind::Commands => {
                 let exec = (profile.serves != Serves::Commands).then(|| vec!["cat".into()]);
-                let left = legacy.kept.clone();
-                Form::Commands(Box::new(Commands {
+                let left = inherited.saved_reports.clone();
+                Runtime::Commands(Box::new(Commands {
                     supervisor: Supervisor::new(profile, exec, first, left, seed, Moment(now)),
                     guard: Some(Guard::new(behaviour, rng.fork())),
                     unattended: BTreeSet::new(),
                     has_lost_guard: false,
-                    legacy,
+                    inherited,
                 }))
             }
         };
-        Self { rng, behaviour, form, lingering: BTreeMap::new(), inputs: Vec::new() }
+        Self { rng, behaviour, runtime, lingering: BTreeMap::new(), inputs: Vec::new() }
     }
 
     pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
@@ -104,52 +105,54 @@ impl Process {
     }
 
     pub(super) fn incarnation(&self) -> Incarnation {
-        match &self.form {
-            Form::Handlers(protocol, _) => protocol.incarnation(),
-            Form::Commands(commands) => commands.supervisor.incarnation(),
+        match &self.runtime {
+            Runtime::Handlers(protocol, _) => protocol.incarnation(),
+            Runtime::Commands(commands) => commands.supervisor.incarnation(),
         }
     }
 
     /// Returns whether the guard is frozen or dead, or has exited since the last call.
     pub(super) fn take_guard_failure(&mut self, now: u64) -> bool {
-        let Form::Commands(commands) = &mut self.form else { return false };
+        let Runtime::Commands(commands) = &mut self.runtime else { return false };
         std::mem::take(&mut commands.has_lost_guard)
             || commands.guard.as_ref().is_none_or(|it| it.is_dead || now < it.frozen_until)
     }
 
     /// Processes its inputs and timers.
     pub(in crate::sim) fn step(&mut self, now: u64) -> Result<Vec<Call>, Violation> {
-        let Self { rng, behaviour, form, lingering, inputs } = self;
-        let (protocol, handlers) = match form {
-            Form::Commands(commands) => return commands.step(inputs, *behaviour, rng, now),
-            Form::Handlers(protocol, handlers) => (protocol, handlers),
+        let Self { rng, behaviour, runtime, lingering, inputs } = self;
+        let (protocol, handlers) = match runtime {
+            Runtime::Commands(commands) => return commands.step(inputs, *behaviour, rng, now),
+            Runtime::Handlers(protocol, handlers) => (protocol, handlers),
         };
         for input in inputs.drain(..) {
             if let Input::Stop(grace) = input {
                 protocol.stop(Moment(now).after(grace));
-            } else if let Input::Answer(ask, mut answer) = input {
+            } else if let Input::Response(tag, mut answer) = input {
                 if let Ok(Reply::Reserved(jobs)) = &mut answer {
                     jobs.iter_mut()
-                        .filter(|job| hangs(job.id))
+                        .filter(|job| is_hanging_job(job.id))
                         .for_each(|job| job.timeout_ms = None);
                 }
-                protocol.on_response(ask, answer, Moment(now));
+                protocol.on_response(tag, answer, Moment(now));
             }
         }
         for (fence, (job, _)) in handlers.extract_if(.., |_, (_, ends)| *ends <= now) {
             let verdict = behaviour.verdict(fence, rng);
-            let next = next_step(job, &verdict, rng);
+            let next = random_next_step(job, &verdict, rng);
             protocol.finish_with_next_step(fence, verdict, next, Moment(now));
         }
         let mut calls = Vec::new();
         loop {
             for (fence, _) in lingering.extract_if(.., |_, (_, stops)| *stops <= now) {
-                protocol.stopped(fence);
+                protocol.on_stopped(fence);
             }
             for order in protocol.step(Moment(now)) {
                 match order {
-                    Order::Call { ask, request, timeout } => calls.push((ask, request, timeout)),
-                    Order::Start(job) => {
+                    DriverAction::Call { tag, request, timeout } => {
+                        calls.push((tag, request, timeout))
+                    }
+                    DriverAction::Start(job) => {
                         if lingering.values().any(|(other, _)| *other == job.id) {
                             return Err(format!(
                                 "started job {} while its earlier handler was running; expected \
@@ -158,16 +161,20 @@ impl Process {
                             ));
                         }
                         let others = handlers.values().map(|(_, ends)| ends.saturating_sub(now));
-                        let takes = behaviour.takes(job.details.lease_ms.is_some(), others, rng);
-                        let ends = if hangs(job.id) { u64::MAX } else { now + takes };
+                        let takes = behaviour.random_duration_ms(
+                            job.details.lease_ms.is_some(),
+                            others,
+                            rng,
+                        );
+                        let ends = if is_hanging_job(job.id) { u64::MAX } else { now + takes };
                         handlers.insert(job.fence, (job.id, ends));
                     }
-                    Order::Abandon(fence, _) => {
+                    DriverAction::Abandon(fence, _) => {
                         let lingers = rng.u32(0..LINGERS_ONE_IN) == 0;
                         let stops = now + if lingers { rng.u64(0..LINGER_MS_MAX) } else { 0 };
                         lingering.extend(handlers.remove(&fence).map(|it| (fence, (it.0, stops))));
                     }
-                    Order::Prolong(..) => {}
+                    DriverAction::ExtendLease(..) => {}
                 }
             }
             if lingering.values().all(|(_, stops)| now < *stops) {
@@ -178,23 +185,27 @@ impl Process {
 
     /// Advances time during a pause. The guard is a separate process and keeps running.
     pub(in crate::sim) fn sleep(&mut self, now: u64) {
-        let Form::Commands(commands) = &mut self.form else { return };
+        let Runtime::Commands(commands) = &mut self.runtime else { return };
         let Some(guard) = &mut commands.guard else { return };
         guard.step(now);
         if now < guard.frozen_until {
-            commands.unattended = guard.alive(now).map(|(_, fence)| fence).collect();
+            commands.unattended = guard.live_commands(now).map(|(_, fence)| fence).collect();
         }
     }
 
     /// Returns the running attempts. The flag is set if the worker is responsible for the attempt.
     /// Handlers pause with their process.
-    pub(in crate::sim) fn running(&self, is_awake: bool, now: u64) -> Vec<(JobId, Fence, bool)> {
-        match &self.form {
-            Form::Handlers(_, handlers) => {
+    pub(in crate::sim) fn running_attempts(
+        &self,
+        is_awake: bool,
+        now: u64,
+    ) -> Vec<(JobId, Fence, bool)> {
+        match &self.runtime {
+            Runtime::Handlers(_, handlers) => {
                 handlers.iter().map(|(fence, (job, _))| (*job, *fence, is_awake)).collect()
             }
-            Form::Commands(commands) => {
-                let alive = commands.guard.iter().flat_map(|guard| guard.alive(now));
+            Runtime::Commands(commands) => {
+                let alive = commands.guard.iter().flat_map(|guard| guard.live_commands(now));
                 alive
                     .map(|(job, fence)| (job, fence, !commands.unattended.contains(&fence)))
                     .collect()
@@ -209,27 +220,29 @@ impl Process {
         lease_ms: u64,
         now: u64,
     ) -> Result<(), Violation> {
-        match &self.form {
-            Form::Handlers(..) => Ok(()),
-            Form::Commands(commands) => commands.legacy.conduct.runs(fence, lease_ms, now),
+        match &self.runtime {
+            Runtime::Handlers(..) => Ok(()),
+            Runtime::Commands(commands) => {
+                commands.inherited.conduct.check_lease(fence, lease_ms, now)
+            }
         }
     }
 
     pub(in crate::sim) fn guard(&mut self) -> Option<&mut Guard> {
-        match &mut self.form {
-            Form::Handlers(..) => None,
-            Form::Commands(commands) => commands.guard.as_mut(),
+        match &mut self.runtime {
+            Runtime::Handlers(..) => None,
+            Runtime::Commands(commands) => commands.guard.as_mut(),
         }
     }
 
     /// Returns the time of the process's next step after `now`.
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
-        match &self.form {
-            Form::Handlers(protocol, handlers) => {
+        match &self.runtime {
+            Runtime::Handlers(protocol, handlers) => {
                 let all = handlers.values().chain(self.lingering.values());
                 all.map(|(_, ends)| *ends).fold(protocol.wake_at().0, u64::min)
             }
-            Form::Commands(commands) => {
+            Runtime::Commands(commands) => {
                 let guard = commands.guard.iter().map(|guard| guard.wake_at(now));
                 guard.fold(commands.supervisor.wake_at().0, u64::min)
             }
@@ -237,20 +250,20 @@ impl Process {
     }
 
     pub(in crate::sim) fn has_ended(&self) -> bool {
-        match &self.form {
-            Form::Handlers(protocol, _) => protocol.stop_report().is_some(),
-            Form::Commands(commands) => commands.supervisor.stop_report().is_some(),
+        match &self.runtime {
+            Runtime::Handlers(protocol, _) => protocol.stop_report().is_some(),
+            Runtime::Commands(commands) => commands.supervisor.stop_report().is_some(),
         }
     }
 
     /// Ends the process, and returns the state that the node's next process inherits.
-    pub(super) fn into_legacy(self, was_stopping: bool) -> Legacy {
+    pub(super) fn into_inherited(self, was_stopping: bool) -> InheritedState {
         let has_ended = self.has_ended();
         let has_heard = !self.inputs.iter().any(|input| matches!(input, Input::Stop(_)));
-        let Form::Commands(commands) = self.form else { return Legacy::default() };
-        let Legacy { kept, conduct } = commands.legacy;
+        let Runtime::Commands(commands) = self.runtime else { return InheritedState::default() };
+        let InheritedState { saved_reports, conduct } = commands.inherited;
         let conduct = (was_stopping && has_heard).then(|| conduct.inherited_state(has_ended));
-        Legacy { kept, conduct: conduct.unwrap_or_default() }
+        InheritedState { saved_reports, conduct: conduct.unwrap_or_default() }
     }
 }
 
@@ -270,7 +283,7 @@ impl Commands {
         }
         loop {
             for input in inputs.drain(..) {
-                self.legacy.conduct.observe_input(
+                self.inherited.conduct.observe_input(
                     &input,
                     self.supervisor.incarnation(),
                     Moment(now),
@@ -278,16 +291,16 @@ impl Commands {
                 self.supervisor.handle_input(input, Moment(now));
             }
             for action in self.supervisor.step(Moment(now)) {
-                self.legacy.conduct.check_action(&action, Moment(now))?;
+                self.inherited.conduct.check_action(&action, Moment(now))?;
                 match (action, &mut self.guard) {
-                    (Action::Call { ask, request, timeout }, _) => {
-                        calls.push((ask, request, timeout))
+                    (Action::Call { tag, request, timeout }, _) => {
+                        calls.push((tag, request, timeout))
                     }
-                    (Action::Keep(parting), _) => self.legacy.kept = parting,
+                    (Action::SaveReports(parting), _) => self.inherited.saved_reports = parting,
                     (Action::Order(order), Some(guard)) => {
                         guard.orders.push_back(Message::Order(order))
                     }
-                    (Action::Prolong(prolong), Some(guard)) => {
+                    (Action::ExtendLease(prolong), Some(guard)) => {
                         guard.orders.push_back(Message::Prolong(prolong))
                     }
                     (Action::KillCommands(commands), Some(guard)) => {
@@ -295,7 +308,7 @@ impl Commands {
                         guard.kill_directly(&fences, now);
                         inputs.push(Input::CommandsKilled(fences));
                     }
-                    (Action::KillGuard, Some(guard)) => guard.die(),
+                    (Action::KillGuard, Some(guard)) => guard.crash(),
                     (Action::StartGuard, None) => {
                         self.guard = Some(Guard::new(behaviour, rng.fork()));
                         inputs.push(Input::GuardStarted);

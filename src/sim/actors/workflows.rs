@@ -40,7 +40,7 @@ pub(in crate::sim) fn is_workflow(id: JobId) -> bool {
 }
 
 /// Returns whether this job hangs: its handler never returns, and its worker ignores the timeout.
-pub(in crate::sim) fn hangs(id: JobId) -> bool {
+pub(in crate::sim) fn is_hanging_job(id: JobId) -> bool {
     is_workflow(id) && id.0.last() == Some(&HANGING)
 }
 
@@ -50,13 +50,13 @@ pub(super) fn is_active(now: u64) -> bool {
     (now / PERIOD_MS).is_multiple_of(5)
 }
 
-/// Returns whether a request comes from [`draw`].
-pub(super) fn is_request(request: &Request) -> bool {
+/// Returns whether a request comes from [`random_request`].
+pub(super) fn is_workflow_request(request: &Request) -> bool {
     request.jobs().into_iter().any(is_workflow)
 }
 
 /// Draws a request. Set `may_hang` only if the cluster is known to have level 7.
-pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Request {
+pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) -> Request {
     let mut ids: Vec<JobId> = (0..HANGING).map(|number| id(now, number)).collect();
     rng.shuffle(&mut ids);
     ids.truncate(rng.usize(1..=5));
@@ -116,6 +116,7 @@ fn with_results(mut job: NewJob) -> NewJob {
     let lease = number.is_multiple_of(3).then_some(Lease::Fixed(LEASE_MS));
     let at_most_once = matches!(number, 6 | 7);
     options.setup = Setup { lease, at_most_once, ..Setup::default() }.shared();
-    (options.retries, options.backoff_ms) = (u32::from(!hangs(job.id) && !at_most_once), 100);
+    (options.retries, options.backoff_ms) =
+        (u32::from(!is_hanging_job(job.id) && !at_most_once), 100);
     job
 }

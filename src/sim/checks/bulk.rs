@@ -16,7 +16,7 @@ pub(super) struct BulkStep(Vec<(Action, BTreeSet<JobId>)>);
 impl BulkStep {
     /// Examines the state before an entry. If the entry starts an operation, checks its result and
     /// adds one to `comparisons`. That is impossible while another operation is running.
-    pub(super) fn before(
+    pub(super) fn before_entry(
         machine: &Machine,
         command: &Command,
         comparisons: &mut u64,
@@ -38,9 +38,9 @@ impl BulkStep {
                 None => command.clone(),
             };
             // An entry expires one idle operation, so the extra entry may remove this one.
-            let machine = settled(machine, Command::Tick);
+            let machine = final_state(machine, Command::Tick);
             if machine.bulk_operations().get(run.operation).is_some() {
-                compare(&machine, start, *action, ids)?;
+                compare_with_single_entry(&machine, start, *action, ids)?;
                 *comparisons += 1;
             }
         }
@@ -73,14 +73,14 @@ impl BulkStep {
 }
 
 /// Runs an operation on a copy of the state, and compares it with one entry that has all its jobs.
-fn compare(
+fn compare_with_single_entry(
     machine: &Machine,
     start: Command,
     action: Action,
     ids: &BTreeSet<JobId>,
 ) -> Result<(), Violation> {
     let whole = single_entry(action, ids.iter().rev().copied().collect());
-    let (stepwise, at_once) = (settled(machine, start), settled(machine, whole));
+    let (stepwise, at_once) = (final_state(machine, start), final_state(machine, whole));
     for id in ids {
         let state = |machine: &Machine| {
             let pending = machine.job(*id).filter(|job| !job.status.is_final());
@@ -110,7 +110,7 @@ fn single_entry(action: Action, ids: Vec<JobId>) -> Command {
 }
 
 /// Returns the state after a command and all its consequences, with the clock stopped.
-fn settled(machine: &Machine, mut command: Command) -> Machine {
+fn final_state(machine: &Machine, mut command: Command) -> Machine {
     let mut machine = machine.clone();
     loop {
         machine.apply(machine.applied_index().next(), &Stamped { now: machine.now(), command });

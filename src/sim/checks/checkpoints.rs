@@ -53,7 +53,7 @@ pub(super) fn running_fences(machine: &Machine, command: &Command) -> Vec<Option
     writes.iter().map(|write| running(write.job)).collect()
 }
 
-fn stored(machine: &Machine, id: JobId) -> Saved {
+fn stored_checkpoints(machine: &Machine, id: JobId) -> Saved {
     let all = machine.job(id).map(|job| job.checkpoints()).unwrap_or_default();
     all.into_iter().map(|it| (it.name, (it.value, it.version))).collect_map()
 }
@@ -64,16 +64,16 @@ impl CheckpointWatch {
     }
 
     /// Adopts a machine's checkpoints without checking them.
-    pub(super) fn jump(&mut self, machine: &Machine) {
+    pub(super) fn reset_to(&mut self, machine: &Machine) {
         self.checked_from = Fence::new(machine.applied_index().next(), 0);
         self.jobs = machine
             .jobs_with_checkpoints()
-            .map(|job| (job.sequence, stored(machine, job.id)))
+            .map(|job| (job.sequence, stored_checkpoints(machine, job.id)))
             .collect_map();
     }
 
     /// Follows one entry. `running` is the result of [`running_fences`] before the entry.
-    pub(super) fn applied(
+    pub(super) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
@@ -157,7 +157,7 @@ impl CheckpointWatch {
 
     fn compare(&self, machine: &Machine, id: JobId) -> Result<(), Violation> {
         let Some(job) = machine.job(id) else { return Ok(()) };
-        let (stored, none) = (stored(machine, id), Saved::new());
+        let (stored, none) = (stored_checkpoints(machine, id), Saved::new());
         let expected = self.jobs.get(&job.sequence).unwrap_or(&none);
         if stored != *expected {
             return Err(format!(

@@ -19,7 +19,13 @@ pub(in crate::sim) struct ExpiryWatch(BTreeMap<NodeId, (u64, BTreeMap<Detachment
 
 impl ExpiryWatch {
     /// Records a node's detached attempts. `life` identifies the node's process.
-    pub(in crate::sim) fn follow(&mut self, node: NodeId, life: u64, machine: &Machine, now: u64) {
+    pub(in crate::sim) fn record_detachments(
+        &mut self,
+        node: NodeId,
+        life: u64,
+        machine: &Machine,
+        now: u64,
+    ) {
         let known = self.0.remove(&node).filter(|(former, _)| *former == life);
         if machine.leases().detached_count() == 0 {
             return;

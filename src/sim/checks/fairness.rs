@@ -38,12 +38,12 @@ pub(super) struct FairnessWatch {
 
 impl FairnessWatch {
     /// Records that a job is no longer ready.
-    pub(super) fn forget(&mut self, job: JobId) {
+    pub(super) fn remove(&mut self, job: JobId) {
         self.waiting.remove(&job);
     }
 
     /// Records that the leader has given a turn to this job's queue and group.
-    pub(super) fn served(&mut self, job: &Job) {
+    pub(super) fn record_turn(&mut self, job: &Job) {
         for passes in self.waiting.values_mut().filter(|it| it.queue == job.queue) {
             let is_own_group = passes.group.as_ref() == job.group();
             passes.by.retain(|rival, _| !is_own_group && matches!(rival, Rival::Group(..)));
@@ -52,7 +52,7 @@ impl FairnessWatch {
 
     /// Checks that `started` may get a worker that could also have run `waiting`. Without turns,
     /// jobs of one priority start in commit order.
-    pub(super) fn passed(
+    pub(super) fn check_overtake(
         &mut self,
         waiting: &Job,
         started: &Job,

@@ -31,7 +31,7 @@ pub(super) struct Failures(Vec<(Arc<Job>, NextStep)>);
 
 impl Failures {
     /// Call this before the command is applied.
-    pub(super) fn of(machine: &Machine, command: &Command) -> Self {
+    pub(super) fn from_command(machine: &Machine, command: &Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is a report")]
         let reports: Vec<(&StatusUpdate, NextStep)> = match command {
             Command::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],
@@ -69,7 +69,7 @@ pub(super) struct GroupWatch {
 impl GroupWatch {
     /// Forgets the history, and adopts a machine's rules. The caller then tracks all unfinished
     /// jobs.
-    pub(super) fn jump(&mut self, machine: &Machine) {
+    pub(super) fn reset_to(&mut self, machine: &Machine) {
         let rules = machine
             .queues()
             .filter_map(|(name, it)| Some((name.clone(), it.rules.as_ref()?.per_group)));
@@ -87,7 +87,7 @@ impl GroupWatch {
     }
 
     /// Checks a command that has just been applied.
-    pub(super) fn applied(
+    pub(super) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
@@ -107,10 +107,15 @@ impl GroupWatch {
                 key_of(job).and_then(|key| self.held_until.remove(&key));
             }
         }
-        failures.0.iter().try_for_each(|(job, next)| self.failed(machine, job, *next))
+        failures.0.iter().try_for_each(|(job, next)| self.on_failed(machine, job, *next))
     }
 
-    fn failed(&mut self, machine: &Machine, before: &Job, next: NextStep) -> Result<(), Violation> {
+    fn on_failed(
+        &mut self,
+        machine: &Machine,
+        before: &Job,
+        next: NextStep,
+    ) -> Result<(), Violation> {
         let (id, after) = (before.id, machine.job(before.id));
         if next == NextStep::Final && after.is_some_and(|job| job.status != Status::Failed) {
             return Err(format!("job {id} was retried after a final failure; expected it to fail"));
@@ -135,7 +140,7 @@ impl GroupWatch {
     }
 
     /// Checks the jobs that an entry has assigned.
-    pub(super) fn assigned(
+    pub(super) fn check_assignments(
         &mut self,
         machine: &Machine,
         events: &[Event],
@@ -166,7 +171,11 @@ impl GroupWatch {
     }
 
     /// Returns the other unfinished jobs of a job's queue.
-    fn others<'a>(&self, machine: &'a Machine, job: &Job) -> impl Iterator<Item = &'a Arc<Job>> {
+    fn other_jobs<'a>(
+        &self,
+        machine: &'a Machine,
+        job: &Job,
+    ) -> impl Iterator<Item = &'a Arc<Job>> {
         let others = self.unfinished.iter().filter_map(move |id| machine.job(*id));
         others.filter(move |other| other.queue == job.queue && other.id != job.id)
     }
@@ -176,7 +185,7 @@ impl GroupWatch {
             job.options().unique.clone().filter(|_| job.options().unique_for_ms.is_none())
         };
         let Some(own) = key(job) else { return Ok(()) };
-        let mut running = self.others(machine, job).filter(|it| it.status == Status::Running);
+        let mut running = self.other_jobs(machine, job).filter(|it| it.status == Status::Running);
         running.find(|other| key(other).as_ref() == Some(&own)).map_or(Ok(()), |other| {
             Err(format!(
                 "jobs {} and {} are both running with unique key '{own}'; expected at most one",
@@ -196,10 +205,10 @@ impl GroupWatch {
         if self.held_until.get(key).is_some_and(|until| *until > now) {
             return Err("is on hold".into());
         }
-        let others = self.others(machine, job).filter(|it| it.group() == job.group());
+        let others = self.other_jobs(machine, job).filter(|it| it.group() == job.group());
         let others: Vec<_> = others.collect();
         let running = others.iter().filter(|it| it.status == Status::Running).count();
-        let stopping = order.stopping().filter(|it| key_of(it).as_ref() == Some(key)).count();
+        let stopping = order.stopping_jobs().filter(|it| key_of(it).as_ref() == Some(key)).count();
         if rules.limit.is_some_and(|limit| running + stopping >= limit as usize) {
             return Err(format!("is at its limit: {running} running, {stopping} stopping"));
         }

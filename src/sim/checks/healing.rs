@@ -17,27 +17,27 @@ struct Goal {
 
 /// The request that a healing node sends during one run of its process.
 #[derive(Debug)]
-struct Question {
+struct HealingRequest {
     token: u64,
     /// The newest entry that was committed when the node first sent the request.
     committed: (Index, Term),
     /// For each leader and term, the leader's last index when the request first arrived.
-    found: BTreeMap<(NodeId, Term), Index>,
+    leader_last_index: BTreeMap<(NodeId, Term), Index>,
     goals: Vec<Goal>,
 }
 
 /// The open requests, by healing node.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct Questions(BTreeMap<NodeId, Question>);
+pub(in crate::sim) struct HealingRequests(BTreeMap<NodeId, HealingRequest>);
 
-impl Questions {
+impl HealingRequests {
     /// Drops a node's request. A node sends a new request after a restart.
-    pub(in crate::sim) fn restarted(&mut self, node: NodeId) {
+    pub(in crate::sim) fn on_restart(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 
     /// Checks an outgoing message. `committed` is the newest committed entry.
-    pub(in crate::sim) fn leaves(
+    pub(in crate::sim) fn check_outgoing(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -46,8 +46,8 @@ impl Questions {
     ) -> Result<(), Violation> {
         match message {
             Message::ReadIndex { token, healing: true, .. } => {
-                let (token, found, goals) = (*token, BTreeMap::new(), Vec::new());
-                let asked = Question { token, committed, found, goals };
+                let (token, leader_last_index, goals) = (*token, BTreeMap::new(), Vec::new());
+                let asked = HealingRequest { token, committed, leader_last_index, goals };
                 if self.0.entry(from).or_insert(asked).token != token {
                     return Err(format!(
                         "healing node {from} sent ReadIndex with a second token, {token}; \
@@ -59,7 +59,10 @@ impl Questions {
             Message::ReadIndexReply { term, token, index: Some(index) } => {
                 let asked = self.0.get_mut(&to).filter(|asked| asked.token == *token);
                 let Some(asked) = asked else { return Ok(()) };
-                let made_anew = asked.found.get(&(from, *term)).is_some_and(|found| index > found);
+                let made_anew = asked
+                    .leader_last_index
+                    .get(&(from, *term))
+                    .is_some_and(|leader_last_index| index > leader_last_index);
                 if !made_anew || *index > committed.0 {
                     return Err(format!(
                         "node {from} gave healing node {to} the target index {index}; expected a \
@@ -83,7 +86,7 @@ impl Questions {
     }
 
     /// Records an incoming message, with the last index of the recipient's log.
-    pub(in crate::sim) fn arrives(
+    pub(in crate::sim) fn record_incoming(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -93,19 +96,24 @@ impl Questions {
         if let Message::ReadIndex { term, token, healing: true } = message
             && let Some(asked) = self.0.get_mut(&from).filter(|asked| asked.token == *token)
         {
-            asked.found.entry((to, *term)).or_insert(last);
+            asked.leader_last_index.entry((to, *term)).or_insert(last);
         }
     }
 
     /// Checks a node whose healing mark has just been removed from its disk.
-    pub(in crate::sim) fn healed(&mut self, node: NodeId, disk: &Durable) -> Result<(), Violation> {
-        let Some(Question { committed: (index, term), goals, .. }) = self.0.remove(&node) else {
+    pub(in crate::sim) fn check_healed(
+        &mut self,
+        node: NodeId,
+        disk: &Durable,
+    ) -> Result<(), Violation> {
+        let Some(HealingRequest { committed: (index, term), goals, .. }) = self.0.remove(&node)
+        else {
             return Err(format!(
                 "node {node} finished healing without a ReadIndex request; expected it to ask a \
                  leader for a target index"
             ));
         };
-        if !disk.holds(index, term) {
+        if !disk.has_entry(index, term) {
             return Err(format!(
                 "node {node} finished healing without entry {index} of term {term}; expected \
                  every entry that was committed before its request"
@@ -164,24 +172,24 @@ mod tests {
     use crate::raft::effects::Persist;
     use crate::raft::message::{AppendOutcome, Entry, EntryKind, HardState};
 
-    const HEALS: NodeId = NodeId(1);
-    const LEADS: NodeId = NodeId(2);
+    const HEALING_NODE: NodeId = NodeId(1);
+    const LEADER: NodeId = NodeId(2);
     const COMMITTED: (Index, Term) = (Index(3), Term(4));
 
-    fn question(token: u64) -> Message {
+    fn request(token: u64) -> Message {
         Message::ReadIndex { term: Term(5), token, healing: true }
     }
 
-    fn answer(index: u64) -> Message {
+    fn response(index: u64) -> Message {
         Message::ReadIndexReply { term: Term(5), token: 7, index: Some(Index(index)) }
     }
 
     /// A node whose request reached the leader at index 4.
-    fn asked() -> Questions {
-        let mut questions = Questions::default();
-        questions.leaves(HEALS, LEADS, &question(7), COMMITTED).unwrap();
-        questions.arrives(HEALS, LEADS, &question(7), Index(4));
-        questions.arrives(HEALS, LEADS, &question(7), Index(6));
+    fn with_pending_request() -> HealingRequests {
+        let mut questions = HealingRequests::default();
+        questions.check_outgoing(HEALING_NODE, LEADER, &request(7), COMMITTED).unwrap();
+        questions.record_incoming(HEALING_NODE, LEADER, &request(7), Index(4));
+        questions.record_incoming(HEALING_NODE, LEADER, &request(7), Index(6));
         questions
     }
 
@@ -194,37 +202,77 @@ mod tests {
         };
         let entries = (1..=last).map(entry).collect();
         let mut disk = Durable::default();
-        disk.take(&Persist { hard_state: Some(hard), entries, ..Persist::default() });
+        disk.record_batch(&Persist { hard_state: Some(hard), entries, ..Persist::default() });
         disk
     }
 
-    fn hard(term: u64, vote: Option<NodeId>) -> HardState {
+    fn new_hard_state(term: u64, vote: Option<NodeId>) -> HardState {
         HardState { term: Term(term), vote }
     }
 
     #[test]
     fn answer_takes_an_entry_made_after_the_question_and_committed() {
-        assert!(asked().leaves(LEADS, HEALS, &answer(4), (Index(9), Term(5))).is_err());
-        assert!(asked().leaves(LEADS, HEALS, &answer(5), (Index(4), Term(5))).is_err());
-        assert!(asked().leaves(NodeId(3), HEALS, &answer(5), (Index(9), Term(5))).is_err());
-        assert_eq!(asked().leaves(LEADS, HEALS, &answer(5), (Index(5), Term(5))), Ok(()));
+        assert!(
+            with_pending_request()
+                .check_outgoing(LEADER, HEALING_NODE, &response(4), (Index(9), Term(5)))
+                .is_err()
+        );
+        assert!(
+            with_pending_request()
+                .check_outgoing(LEADER, HEALING_NODE, &response(5), (Index(4), Term(5)))
+                .is_err()
+        );
+        assert!(
+            with_pending_request()
+                .check_outgoing(NodeId(3), HEALING_NODE, &response(5), (Index(9), Term(5)))
+                .is_err()
+        );
+        assert_eq!(
+            with_pending_request().check_outgoing(
+                LEADER,
+                HEALING_NODE,
+                &response(5),
+                (Index(5), Term(5))
+            ),
+            Ok(())
+        );
     }
 
     #[test]
     fn healed_node_has_reached_its_goal_and_spent_its_vote() {
-        let mut questions = asked();
-        assert!(questions.healed(HEALS, &disk(9, hard(6, None))).is_err(), "nobody answered");
+        let mut questions = with_pending_request();
+        assert!(
+            questions.check_healed(HEALING_NODE, &disk(9, new_hard_state(6, None))).is_err(),
+            "nobody answered"
+        );
         let told = || {
-            let mut questions = asked();
-            questions.leaves(LEADS, HEALS, &answer(5), (Index(5), Term(5))).unwrap();
+            let mut questions = with_pending_request();
+            questions
+                .check_outgoing(LEADER, HEALING_NODE, &response(5), (Index(5), Term(5)))
+                .unwrap();
             questions
         };
-        assert_eq!(told().healed(HEALS, &disk(5, hard(5, Some(LEADS)))), Ok(()));
-        assert_eq!(told().healed(HEALS, &disk(5, hard(6, None))), Ok(()));
-        assert!(told().healed(HEALS, &disk(5, hard(5, None))).is_err(), "it could vote again");
-        assert!(told().healed(HEALS, &disk(4, hard(5, Some(LEADS)))).is_err(), "not all is held");
-        assert!(told().healed(HEALS, &disk(2, hard(6, None))).is_err(), "what was committed");
-        assert!(told().healed(LEADS, &disk(5, hard(6, None))).is_err(), "it never asked");
+        assert_eq!(
+            told().check_healed(HEALING_NODE, &disk(5, new_hard_state(5, Some(LEADER)))),
+            Ok(())
+        );
+        assert_eq!(told().check_healed(HEALING_NODE, &disk(5, new_hard_state(6, None))), Ok(()));
+        assert!(
+            told().check_healed(HEALING_NODE, &disk(5, new_hard_state(5, None))).is_err(),
+            "it could vote again"
+        );
+        assert!(
+            told().check_healed(HEALING_NODE, &disk(4, new_hard_state(5, Some(LEADER)))).is_err(),
+            "not all is held"
+        );
+        assert!(
+            told().check_healed(HEALING_NODE, &disk(2, new_hard_state(6, None))).is_err(),
+            "what was committed"
+        );
+        assert!(
+            told().check_healed(LEADER, &disk(5, new_hard_state(6, None))).is_err(),
+            "it never asked"
+        );
     }
 
     #[test]
@@ -238,12 +286,15 @@ mod tests {
             healing,
         };
         let poll = |term| Message::PreVote { term, last_index: Index(0), last_term: Term(0) };
-        for allowed in [question(7), reply(Some(7)), poll(Term(0))] {
-            assert_eq!(check_healing_message(HEALS, LEADS, &allowed), Ok(()));
+        for allowed in [request(7), reply(Some(7)), poll(Term(0))] {
+            assert_eq!(check_healing_message(HEALING_NODE, LEADER, &allowed), Ok(()));
         }
         let vote = Message::VoteReply { term: Term(5), granted: false };
-        for forbidden in [vote, reply(None), poll(Term(1)), answer(5)] {
-            assert!(check_healing_message(HEALS, LEADS, &forbidden).is_err(), "{forbidden:?}");
+        for forbidden in [vote, reply(None), poll(Term(1)), response(5)] {
+            assert!(
+                check_healing_message(HEALING_NODE, LEADER, &forbidden).is_err(),
+                "{forbidden:?}"
+            );
         }
     }
 }

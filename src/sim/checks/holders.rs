@@ -13,7 +13,7 @@ use crate::types::{Fence, JobId};
 #[derive(Debug, Default)]
 pub struct Holders {
     held: BTreeMap<JobId, (u64, Fence)>,
-    begun: BTreeSet<Fence>,
+    started: BTreeSet<Fence>,
     started_total: u64,
     /// The first fence at which a retry must wait for the cancelled attempt to stop. The cluster's
     /// level enables this rule.
@@ -24,7 +24,7 @@ impl Holders {
     /// Records that a worker starts an assignment. Fails if the fence was used before, or if
     /// another worker runs the job.
     pub fn begin(&mut self, worker: u64, job: JobId, fence: Fence) -> Result<(), Violation> {
-        if !self.begun.insert(fence) {
+        if !self.started.insert(fence) {
             return Err(format!(
                 "fence {fence} was started twice, now by worker {worker} for job {job}; expected \
                  one start per fence"
@@ -79,7 +79,7 @@ impl Holders {
 
     /// Drops old fences, so that memory stays bounded.
     pub fn forget_below(&mut self, fence: Fence) {
-        self.begun = self.begun.split_off(&fence);
+        self.started = self.started.split_off(&fence);
     }
 }
 

@@ -20,7 +20,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn of(machine: &Machine, id: JobId) -> Option<Self> {
+    fn from_machine(machine: &Machine, id: JobId) -> Option<Self> {
         let job = machine.job(id).filter(|job| machine.keeps_inputs_of(job))?;
         let arrays = machine.inputs_of(job).filter(|input| input.is_array());
         Some(Self {
@@ -33,7 +33,7 @@ impl Reader {
 
 impl InputWatch {
     /// Checks the state after an entry. Only an explicit purge may remove an input.
-    pub(super) fn applied(
+    pub(super) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
@@ -42,7 +42,7 @@ impl InputWatch {
             return Ok(());
         }
         for (id, before) in std::mem::take(&mut self.0) {
-            let Some(now) = Reader::of(machine, id) else { continue };
+            let Some(now) = Reader::from_machine(machine, id) else { continue };
             // A job can expire and be retried in one entry, but retention runs only after both.
             if now.sequence == before.sequence && !matches!(command, Command::PurgeJob(_)) {
                 if now.purged_inputs > before.purged_inputs {
@@ -63,7 +63,7 @@ impl InputWatch {
             self.0.insert(id, now);
         }
         if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
-            let reader = |id| Some((id, Reader::of(machine, id)?));
+            let reader = |id| Some((id, Reader::from_machine(machine, id)?));
             self.0.extend(jobs.iter().filter_map(|job| reader(job.id)));
         }
         Ok(())

@@ -96,7 +96,7 @@ impl LeaseWatch {
     }
 
     /// Adopts a machine's leases without checking them.
-    pub(super) fn jump(&mut self, machine: &Machine) {
+    pub(super) fn reset_to(&mut self, machine: &Machine) {
         self.attempts = machine.leases().iter().map(|it| (it.fence, it.clone())).collect_map();
         self.checked_from = Fence::new(machine.applied_index().next(), 0);
         self.protected.retain(|fence, job| is_running(machine, *job, *fence));
@@ -105,7 +105,7 @@ impl LeaseWatch {
     /// Checks what a worker has observed. `machine` has every entry that any node has applied.
     pub(super) fn observe(&mut self, machine: &Machine, it: Observation) -> Result<(), Violation> {
         match it {
-            Observation::Told(fence, lease_ms) => {
+            Observation::LeaseGranted(fence, lease_ms) => {
                 let granted_ms = self.granted.get(&fence).copied().unwrap_or(LEASE_MS_MIN);
                 if lease_ms > granted_ms && fence >= self.checked_from {
                     return Err(format!(
@@ -137,13 +137,13 @@ impl LeaseWatch {
     }
 
     /// Checks a command that has just been applied.
-    pub(super) fn applied(
+    pub(super) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
         events: &[Event],
     ) -> Result<(), Violation> {
-        self.note_permits(machine, events);
+        self.record_permits(machine, events);
         self.check_protected(machine, command)?;
         if matches!(command, Command::WorkerLost(_)) {
             check_ordinary_attempts(machine)?;
@@ -155,7 +155,12 @@ impl LeaseWatch {
         }
         let mut before = std::mem::take(&mut self.attempts);
         for attempt in machine.leases().iter() {
-            self.follow(machine, command, before.remove(&attempt.fence).as_ref(), attempt)?;
+            self.check_lease_change(
+                machine,
+                command,
+                before.remove(&attempt.fence).as_ref(),
+                attempt,
+            )?;
             self.attempts.insert(attempt.fence, attempt.clone());
         }
         self.counts.expired += count_if(matches!(command, Command::ExpireLeases(_)), before.len());
@@ -165,7 +170,7 @@ impl LeaseWatch {
         Ok(())
     }
 
-    fn note_permits(&mut self, machine: &Machine, events: &[Event]) {
+    fn record_permits(&mut self, machine: &Machine, events: &[Event]) {
         for event in events {
             if let Event::Assigned { job, fence, .. } = event
                 && let Some(job) = machine.job(*job).filter(|it| it.options().is_at_most_once())
@@ -193,7 +198,7 @@ impl LeaseWatch {
     }
 
     /// Checks and counts the changes of one attempt's lease.
-    fn follow(
+    fn check_lease_change(
         &mut self,
         machine: &Machine,
         command: &Command,

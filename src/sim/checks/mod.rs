@@ -117,7 +117,7 @@ impl Checks {
             self.recorder.write(AUDITOR, *id, invoked_us, Some(now), Op::Look { seen });
             end.extend(seen.map(|seen| (*id, seen)));
         }
-        self.find_invented(machine, &mut end);
+        self.add_unsubmitted_jobs(machine, &mut end);
         let round: BTreeSet<JobId> = jobs.into_iter().collect();
         let mut releases = self.recorder.take_releases();
         let mut records = self.recorder.clear();
@@ -159,7 +159,7 @@ impl Checks {
     /// Adds each job that has an id from this round although no client submitted the job. Skips
     /// jobs from crons, workflows and the token user, because those jobs are checked entry by
     /// entry.
-    fn find_invented(&self, machine: &Machine, end: &mut BTreeMap<JobId, Seen>) {
+    fn add_unsubmitted_jobs(&self, machine: &Machine, end: &mut BTreeMap<JobId, Seen>) {
         let mut after = self.recorder.jobs().iter().min().copied();
         while after.is_some() {
             let filter = Filter { after, limit: PAGE, ..Filter::default() };

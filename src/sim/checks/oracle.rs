@@ -12,7 +12,7 @@ use crate::sim::checks::healing;
 use crate::sim::checks::quorums;
 use crate::sim::cluster::storage::Durable;
 use crate::sim::violation::Violation;
-use crate::sim::world::place;
+use crate::sim::world::node_index;
 use crate::types::{DirId, Index, NodeId, Term};
 
 /// Maximum number of entries, committed indexes and digests to keep. The oldest are dropped first.
@@ -23,7 +23,7 @@ const COMPARED_MAX: u64 = 512;
 
 /// The last observed state of a node.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct NodeState {
     commit_index: Index,
     applied_index: Index,
     /// The node's term and last index, if it is the leader.
@@ -37,23 +37,23 @@ pub(in crate::sim) struct Oracle {
     entries: BTreeMap<(Index, Term), u32>,
     committed: BTreeMap<Index, Term>,
     /// The newest committed entry.
-    top: (Index, Term),
+    last_committed: (Index, Term),
     digests: BTreeMap<Index, u128>,
     /// The vote that each node announced in each term.
     votes: BTreeMap<(Term, NodeId), NodeId>,
-    seen: BTreeMap<NodeId, Seen>,
+    seen: BTreeMap<NodeId, NodeState>,
     /// Each machine's node id and directory.
     disks: BTreeMap<NodeId, (NodeId, DirId)>,
     /// The newest committed configuration.
     members: Configuration,
-    reconfigured: u64,
+    reconfigurations: u64,
     /// Each machine's last configuration as leader. The term and index identify the configuration.
     leader_configurations: BTreeMap<NodeId, ((Term, Index), Configuration)>,
 }
 
 impl Oracle {
     /// Records a machine's node id and directory.
-    pub(in crate::sim) fn has_disk(&mut self, machine: NodeId, name: NodeId, dir: DirId) {
+    pub(in crate::sim) fn record_disk(&mut self, machine: NodeId, name: NodeId, dir: DirId) {
         self.disks.insert(machine, (name, dir));
     }
 
@@ -64,18 +64,18 @@ impl Oracle {
     }
 
     /// Returns the number of committed changes of the voters.
-    pub(in crate::sim) fn reconfigured(&self) -> u64 {
-        self.reconfigured
+    pub(in crate::sim) fn reconfigurations(&self) -> u64 {
+        self.reconfigurations
     }
 
     /// Checks a batch written to disk: an index and a term must always identify the same entry.
-    pub(in crate::sim) fn written(
+    pub(in crate::sim) fn check_written(
         &mut self,
         node: NodeId,
         batch: &Persist,
     ) -> Result<(), Violation> {
         for entry in &batch.entries {
-            let sum = sum(entry);
+            let sum = checksum(entry);
             if *self.entries.entry((entry.index, entry.term)).or_insert(sum) != sum {
                 return Err(format!(
                     "node {node} has different content in entry {} of term {}; expected the same \
@@ -89,12 +89,16 @@ impl Oracle {
     }
 
     /// Checks the entries that a node read from its disk at startup.
-    pub(in crate::sim) fn found(&self, node: NodeId, entries: &[Entry]) -> Result<(), Violation> {
+    pub(in crate::sim) fn check_recovered(
+        &self,
+        node: NodeId,
+        entries: &[Entry],
+    ) -> Result<(), Violation> {
         for entry in entries {
             if self
                 .entries
                 .get(&(entry.index, entry.term))
-                .is_some_and(|known| *known != sum(entry))
+                .is_some_and(|known| *known != checksum(entry))
             {
                 return Err(format!(
                     "node {node} read different content from disk for entry {} of term {}; \
@@ -107,33 +111,33 @@ impl Oracle {
     }
 
     /// Returns the index and term of the newest committed entry.
-    pub(in crate::sim) fn committed(&self) -> (Index, Term) {
-        self.top
+    pub(in crate::sim) fn last_committed(&self) -> (Index, Term) {
+        self.last_committed
     }
 
     pub(in crate::sim) fn commit_index(&self) -> Index {
-        self.top.0
+        self.last_committed.0
     }
 
     /// Records a restart, after which the node's commit index may be lower.
-    pub(in crate::sim) fn restarted(&mut self, node: NodeId) {
+    pub(in crate::sim) fn on_restart(&mut self, node: NodeId) {
         self.seen.remove(&node);
     }
 
     /// Discards the earlier votes of a node that has restarted in order to heal.
-    pub(in crate::sim) fn restarted_as_healing(&mut self, node: NodeId) {
+    pub(in crate::sim) fn on_healing_restart(&mut self, node: NodeId) {
         self.votes.retain(|(_, voter), _| *voter != node);
     }
 
     /// Checks an outgoing message: a node votes for one candidate per term, even across restarts.
-    pub(in crate::sim) fn leaves(
+    pub(in crate::sim) fn check_outgoing(
         &mut self,
         from: NodeId,
         name: NodeId,
         to: NodeId,
         message: &Message,
     ) -> Result<(), Violation> {
-        let Some(candidate) = granted(name, to, message) else { return Ok(()) };
+        let Some(candidate) = voted_for(name, to, message) else { return Ok(()) };
         let term = message.term();
         let voted = *self.votes.entry((term, from)).or_insert(candidate);
         keep_last(&mut self.votes, REMEMBERED_MAX);
@@ -157,7 +161,7 @@ impl Oracle {
         if raft.is_healing() && raft.role() != Role::Follower {
             return Err(format!("healing node {node} is a {:?}; expected a follower", raft.role()));
         }
-        let is_marked = durable.get(place(node)).is_some_and(|disk| disk.healing);
+        let is_marked = durable.get(node_index(node)).is_some_and(|disk| disk.healing);
         if is_marked && !raft.is_healing() {
             return Err(format!(
                 "node {node} finished healing while its disk has the healing mark; expected the \
@@ -180,7 +184,7 @@ impl Oracle {
                         ));
                     }
                 }
-                Some(_) | None => self.elected(node, replica)?,
+                Some(_) | None => self.check_leader(node, replica)?,
             }
             seen.led = Some((term, last));
         } else {
@@ -205,7 +209,7 @@ impl Oracle {
             ));
         }
         if commit > seen.commit_index {
-            self.commits(node, replica, seen.commit_index, durable)?;
+            self.check_commits(node, replica, seen.commit_index, durable)?;
             seen.commit_index = commit;
         }
         let applied = replica.machine().applied_index();
@@ -215,16 +219,16 @@ impl Oracle {
             ));
         }
         if applied != seen.applied_index {
-            self.applied(node, replica, seen.applied_index)?;
+            self.check_applied(node, replica, seen.applied_index)?;
             seen.applied_index = applied;
         }
         self.seen.insert(node, seen);
-        self.configured(node, raft)
+        self.check_configuration(node, raft)
     }
 
     /// Checks a node's active configuration.
-    fn configured(&mut self, node: NodeId, raft: &Raft) -> Result<(), Violation> {
-        self.disks.get(&node).map_or(Ok(()), |(_, dir)| quorums::may_campaign(raft, *dir))?;
+    fn check_configuration(&mut self, node: NodeId, raft: &Raft) -> Result<(), Violation> {
+        self.disks.get(&node).map_or(Ok(()), |(_, dir)| quorums::check_candidate(raft, *dir))?;
         let since = (raft.term(), raft.configuration_index());
         if raft.role() != Role::Leader
             || self.leader_configurations.get(&node).is_some_and(|(known, _)| *known == since)
@@ -232,12 +236,12 @@ impl Oracle {
             return Ok(());
         }
         self.leader_configurations.insert(node, (since, raft.configuration().clone()));
-        quorums::may_lead(raft, &self.members, self.top.1)
+        quorums::check_leader(raft, &self.members, self.last_committed.1)
     }
 
     /// Checks that each term has at most one leader, and that the leader has every committed entry
     /// (Raft paper §5.4.3).
-    fn elected<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
+    fn check_leader<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
         let raft = replica.raft();
         let term = raft.term();
         let leader = *self.leaders.entry(term).or_insert(node);
@@ -246,7 +250,7 @@ impl Oracle {
                 "term {term} has two leaders, nodes {leader} and {node}; expected at most one"
             ));
         }
-        let (index, of) = self.top;
+        let (index, of) = self.last_committed;
         // A leader of an earlier term may lack entries that a later leader has committed.
         if of < term && index > Index(0) {
             let has = match raft.term_at(index) {
@@ -265,7 +269,7 @@ impl Oracle {
 
     /// Checks that committed entries are identical everywhere, permanent, and durable on a
     /// majority.
-    fn commits<W>(
+    fn check_commits<W>(
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
@@ -286,7 +290,7 @@ impl Oracle {
             }
         }
         keep_last(&mut self.committed, REMEMBERED_MAX);
-        if commit > self.top.0
+        if commit > self.last_committed.0
             && let Some(term) = raft.term_at(commit)
         {
             let holds = |voter: &&Voter| {
@@ -294,8 +298,8 @@ impl Oracle {
                     *name == voter.id
                         && voter.dir.is_none_or(|recorded| recorded == *dir)
                         && durable
-                            .get(place(*machine))
-                            .is_some_and(|disk| disk.counts(commit, term))
+                            .get(node_index(*machine))
+                            .is_some_and(|disk| disk.counts_for_quorum(commit, term))
                 })
             };
             let holders = |known: &Configuration| known.voters.iter().filter(holds).count();
@@ -314,16 +318,16 @@ impl Oracle {
             if *members != self.members {
                 let is_change = !self.members.voters.is_empty()
                     && !self.members.voters_changed(members).is_empty();
-                self.reconfigured += u64::from(is_change);
+                self.reconfigurations += u64::from(is_change);
                 self.members = members.clone();
             }
-            self.top = (commit, term);
+            self.last_committed = (commit, term);
         }
         Ok(())
     }
 
     /// Checks that replicas at the same index have the same state.
-    fn applied<W>(
+    fn check_applied<W>(
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
@@ -346,12 +350,12 @@ impl Oracle {
     }
 }
 
-fn sum(entry: &Entry) -> u32 {
+fn checksum(entry: &Entry) -> u32 {
     crc32fast::hash(&entry.data) ^ entry.kind as u32
 }
 
 /// Returns the candidate that a message votes for.
-fn granted(from: NodeId, to: NodeId, message: &Message) -> Option<NodeId> {
+fn voted_for(from: NodeId, to: NodeId, message: &Message) -> Option<NodeId> {
     if let Message::Vote { .. } = message {
         return Some(from);
     }
@@ -360,7 +364,7 @@ fn granted(from: NodeId, to: NodeId, message: &Message) -> Option<NodeId> {
 
 /// Checks that an outgoing message claims only state that is durable on the sender's disk (Raft
 /// paper, Figure 2).
-pub(in crate::sim) fn may_leave(
+pub(in crate::sim) fn check_claims_durable(
     from: NodeId,
     to: NodeId,
     message: &Message,
@@ -389,7 +393,7 @@ pub(in crate::sim) fn may_leave(
     if hard.term < term {
         return fail(&format!("sent a message in term {term}"));
     }
-    if let Some(candidate) = granted(from, to, message)
+    if let Some(candidate) = voted_for(from, to, message)
         && hard.term == term
         && hard.vote != Some(candidate)
     {

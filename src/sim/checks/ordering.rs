@@ -32,7 +32,7 @@ pub(in crate::sim) struct PriorState {
 }
 
 impl PriorState {
-    pub(in crate::sim) fn of(machine: &Machine, command: &Command) -> Self {
+    pub(in crate::sim) fn from_command(machine: &Machine, command: &Command) -> Self {
         let running =
             |id: &JobId| machine.job(*id).filter(|it| it.status == Status::Running).cloned();
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is compared")]
@@ -65,17 +65,17 @@ pub(in crate::sim) struct OrderWatch {
 impl OrderWatch {
     /// Forgets the withdrawn attempts. The skipped entries may have confirmed that those attempts
     /// stopped.
-    pub(in crate::sim) fn jump(&mut self) {
+    pub(in crate::sim) fn reset(&mut self) {
         self.stopping.clear();
     }
 
     /// Returns the jobs of the withdrawn attempts that may still be running.
-    pub(super) fn stopping(&self) -> impl Iterator<Item = &Job> {
+    pub(super) fn stopping_jobs(&self) -> impl Iterator<Item = &Job> {
         self.stopping.values().map(|(job, _)| &**job)
     }
 
     /// Checks a command that has just been applied.
-    pub(in crate::sim) fn applied(
+    pub(in crate::sim) fn on_applied(
         &mut self,
         machine: &Machine,
         command: &Command,
@@ -130,7 +130,7 @@ impl OrderWatch {
     }
 
     /// Checks the jobs that an entry has assigned. `members` lists the members of each batch.
-    pub(in crate::sim) fn assigned(
+    pub(in crate::sim) fn check_assignments(
         &self,
         machine: &Machine,
         events: &[Event],
@@ -148,7 +148,7 @@ impl OrderWatch {
                 continue;
             }
             let options = job.options();
-            if machine.start_of(job).is_some_and(|start| start > machine.now()) {
+            if machine.earliest_start(job).is_some_and(|start| start > machine.now()) {
                 return Err(format!(
                     "job {} started early; expected it to wait for its start time",
                     job.id

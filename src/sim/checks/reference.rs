@@ -62,7 +62,7 @@ struct Progress {
 struct AtomicJobs<'a>(Vec<(&'a JobId, bool)>);
 
 impl<'a> AtomicJobs<'a> {
-    fn before(machine: &Machine, command: &'a Command) -> Self {
+    fn before_entry(machine: &Machine, command: &'a Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is all or nothing")]
         let jobs = match command {
             Command::SubmitAtomic(jobs) => jobs.as_slice(),
@@ -72,7 +72,7 @@ impl<'a> AtomicJobs<'a> {
     }
 
     /// Checks that an atomic submit created either all of its new jobs or none.
-    fn after(&self, machine: &Machine, outcome: &Outcome) -> Result<(), Violation> {
+    fn check_outcome(&self, machine: &Machine, outcome: &Outcome) -> Result<(), Violation> {
         let Outcome::SubmittedAtomic(outcome) = outcome else { return Ok(()) };
         for (id, was_there) in &self.0 {
             let is_there = machine.is_known(**id);
@@ -104,21 +104,21 @@ pub struct Reference {
     line: BTreeMap<u64, Waiting>,
     held: BTreeSet<JobId>,
     /// The last index at which each queue had rules. A queue with rules may withhold ready jobs.
-    ruled: BTreeMap<QueueName, Index>,
+    last_rules_index: BTreeMap<QueueName, Index>,
     /// The same for the rules for groups.
-    group_ruled: BTreeMap<QueueName, Index>,
+    last_group_rules_index: BTreeMap<QueueName, Index>,
     /// The last index at which each group was on hold.
-    group_held: BTreeMap<(QueueName, GroupName), Index>,
+    last_group_hold_index: BTreeMap<(QueueName, GroupName), Index>,
     /// The last index at which turns were not yet in force.
     without_turns: Index,
     /// The index of each job's newest assignment, whether or not the assignment took effect.
-    named: BTreeMap<JobId, Index>,
+    last_assignment_index: BTreeMap<JobId, Index>,
     newest_fence: Fence,
     nodes: BTreeMap<NodeId, Progress>,
     /// For each entry, its term and a lower bound on the leader's applied index at proposal time.
     proposed: BTreeMap<Index, (Term, Index)>,
     digests: BTreeMap<Index, u128>,
-    told: Told,
+    event_history: Told,
     /// The latest job to hold each unique key. A job holds its key until it finishes.
     unique: BTreeMap<Place, JobId>,
     /// The known members of each batch and their sequence numbers, keyed by callback.
@@ -139,7 +139,7 @@ pub struct Reference {
 impl Reference {
     /// Checks a replica after its turn.
     pub fn follow<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
-        self.note_proposals(node, replica);
+        self.record_proposals(node, replica);
         let applied = replica.machine().applied_index();
         if applied > self.machine.applied_index() {
             self.catch_up(replica)?;
@@ -157,7 +157,7 @@ impl Reference {
     /// Returns the events that the entries produced.
     #[must_use]
     pub fn told(&self) -> &Told {
-        &self.told
+        &self.event_history
     }
 
     /// Returns the number of assignments checked.
@@ -198,7 +198,7 @@ impl Reference {
         }
     }
 
-    fn note_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
+    fn record_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
         let status = replica.raft().status();
         let now = Progress {
             term: status.term,
@@ -224,7 +224,7 @@ impl Reference {
         let entries = replica.raft().entries(first, applied, BYTES_MAX).unwrap_or_default();
         if entries.last().is_none_or(|entry| entry.index != applied) {
             // The entries arrived in a snapshot, or are already compacted.
-            self.jump(replica.machine());
+            self.reset_to(replica.machine());
             return Ok(());
         }
         for entry in entries {
@@ -238,36 +238,37 @@ impl Reference {
                     })?;
                     let crons = self.machine.crons().clone();
                     let command = without_author(&stamped.command);
-                    let together = AtomicJobs::before(&self.machine, command);
-                    let before = PriorState::of(&self.machine, command);
-                    let failures = Failures::of(&self.machine, command);
+                    let together = AtomicJobs::before_entry(&self.machine, command);
+                    let before = PriorState::from_command(&self.machine, command);
+                    let failures = Failures::from_command(&self.machine, command);
                     let bulk =
-                        BulkStep::before(&self.machine, command, &mut self.bulk_comparisons)?;
+                        BulkStep::before_entry(&self.machine, command, &mut self.bulk_comparisons)?;
                     let running = running_fences(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
-                    self.checkpoints.applied(&self.machine, command, &running, &applied)?;
-                    self.stale_inputs.applied(&self.machine, &applied.events)?;
+                    self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
+                    self.stale_inputs.on_applied(&self.machine, &applied.events)?;
                     bulk.check_starts(&self.machine, &applied.events)?;
-                    self.leases.applied(&self.machine, command, &applied.events)?;
-                    self.order.applied(&self.machine, command, before)?;
-                    self.inputs.applied(&self.machine, command)?;
-                    self.order.assigned(&self.machine, &applied.events, &self.members)?;
-                    self.groups.applied(&self.machine, command, failures)?;
-                    self.groups.assigned(&self.machine, &applied.events, &self.order)?;
-                    self.place_named(command, entry.index);
-                    bulk.jobs().for_each(|job| self.place(job, entry.index));
-                    self.told.push(entry.index, self.machine.wall(), applied.changes);
+                    self.leases.on_applied(&self.machine, command, &applied.events)?;
+                    self.order.on_applied(&self.machine, command, before)?;
+                    self.inputs.on_applied(&self.machine, command)?;
+                    self.order.check_assignments(&self.machine, &applied.events, &self.members)?;
+                    self.groups.on_applied(&self.machine, command, failures)?;
+                    self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
+                    self.update_named_jobs(command, entry.index);
+                    bulk.jobs().for_each(|job| self.update_position(job, entry.index));
+                    self.event_history.push(entry.index, self.machine.wall(), applied.changes);
                     self.release_held(entry.index);
                     self.check_dependencies()?;
                     if let Command::AssignJob(pairs) = command {
-                        self.named.extend(pairs.iter().map(|pair| (pair.job, entry.index)));
-                        self.assigned(entry.index, entry.term, &applied.events)?;
+                        self.last_assignment_index
+                            .extend(pairs.iter().map(|pair| (pair.job, entry.index)));
+                        self.check_assignments(entry.index, entry.term, &applied.events)?;
                     }
-                    together.after(&self.machine, &applied.outcome)?;
+                    together.check_outcome(&self.machine, &applied.outcome)?;
                     if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
-                        jobs.iter().for_each(|job| self.place(job.id, entry.index));
+                        jobs.iter().for_each(|job| self.update_position(job.id, entry.index));
                         jobs.iter().try_for_each(|job| self.check_unique_key(job.id))?;
-                        jobs.iter().for_each(|job| self.note_member(job.id));
+                        jobs.iter().for_each(|job| self.record_member(job.id));
                     }
                     if let (Command::FireCron(fires), Outcome::CronsFired(fired)) =
                         (command, &applied.outcome)
@@ -277,24 +278,24 @@ impl Reference {
                             let cron = crons.get(&fire.name).map(|cron| &**cron);
                             self.crons.slot(cron, fire, *fired, now)?;
                             if let Fired::Submitted(job) = fired {
-                                self.place(*job, entry.index);
+                                self.update_position(*job, entry.index);
                             }
                         }
                     }
                     for event in applied.events {
                         match event {
                             Event::Assigned { job, .. } | Event::Withdrawn { job, .. } => {
-                                self.place(job, entry.index);
+                                self.update_position(job, entry.index);
                             }
                             Event::Ended { job, .. } => {
-                                self.place(job, entry.index);
-                                self.named.remove(&job);
+                                self.update_position(job, entry.index);
+                                self.last_assignment_index.remove(&job);
                             }
                         }
                     }
                 }
             }
-            self.note_rules(entry.index);
+            self.record_rules(entry.index);
             self.digests.insert(entry.index, self.machine.digest().0);
         }
         keep_last(&mut self.digests, REMEMBERED_MAX);
@@ -302,22 +303,24 @@ impl Reference {
     }
 
     /// Updates the positions of jobs that a command can move without an event.
-    fn place_named(&mut self, command: &Command, index: Index) {
+    fn update_named_jobs(&mut self, command: &Command, index: Index) {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "the others have events, or move no job"
         )]
         match command {
-            Command::ChangeCron(_, CronChange::Trigger(job), _) => self.place(*job, index),
+            Command::ChangeCron(_, CronChange::Trigger(job), _) => {
+                self.update_position(*job, index)
+            }
             Command::RetryJob(ids)
             | Command::RetryJobIgnoringAfter(ids)
             | Command::RestartJob(ids, _) => {
-                ids.iter().for_each(|job| self.place(*job, index));
+                ids.iter().for_each(|job| self.update_position(*job, index));
             }
             Command::AssignJob(pairs) => {
-                pairs.iter().for_each(|pair| self.place(pair.job, index));
+                pairs.iter().for_each(|pair| self.update_position(pair.job, index));
                 let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
-                jobs.for_each(|job| self.fairness.served(job));
+                jobs.for_each(|job| self.fairness.record_turn(job));
             }
             _ => {}
         }
@@ -339,7 +342,7 @@ impl Reference {
         })
     }
 
-    fn note_member(&mut self, id: JobId) {
+    fn record_member(&mut self, id: JobId) {
         if let Some((callback, sequence)) = self.machine.job(id).and_then(|job| job.batch()) {
             self.members.entry(callback).or_default().push((id, sequence));
         }
@@ -387,27 +390,27 @@ impl Reference {
     }
 
     /// Adopts a machine's state without checking it.
-    fn jump(&mut self, machine: &Machine) {
+    fn reset_to(&mut self, machine: &Machine) {
         self.machine = machine.clone();
-        self.told.jump(self.machine.applied_index());
-        self.note_rules(self.machine.applied_index());
+        self.event_history.jump(self.machine.applied_index());
+        self.record_rules(self.machine.applied_index());
         self.line.clear();
         self.held.clear();
         self.members.clear();
-        self.order.jump();
-        self.leases.jump(machine);
-        self.resources.jump(machine);
-        self.checkpoints.jump(machine);
+        self.order.reset();
+        self.leases.reset_to(machine);
+        self.resources.reset_to(machine);
+        self.checkpoints.reset_to(machine);
         self.inputs = InputWatch::default();
         self.stale_inputs = StaleInputWatch::default();
-        self.groups.jump(machine);
+        self.groups.reset_to(machine);
         self.fairness = FairnessWatch::default();
         for status in [Status::Pending, Status::Running] {
             let mut filter = Filter { status: Some(status), limit: PAGE, ..Filter::default() };
             loop {
                 let (jobs, more) = self.machine.list(&filter);
                 let since = self.machine.applied_index();
-                jobs.iter().for_each(|job| self.place(job.id, since));
+                jobs.iter().for_each(|job| self.update_position(job.id, since));
                 filter.after = jobs.last().map(|job| job.id);
                 if !more || filter.after.is_none() {
                     break;
@@ -417,14 +420,14 @@ impl Reference {
     }
 
     /// Adds a job to `line` or removes it, according to its current state.
-    fn place(&mut self, id: JobId, since: Index) {
+    fn update_position(&mut self, id: JobId, since: Index) {
         let Some(job) = self.machine.job(id) else { return };
         let place = job.place();
         self.groups.track(job);
         if job.status != Status::Pending || job.is_held() {
             self.line.remove(&place);
-            self.fairness.forget(id);
-            self.resources.forget(id);
+            self.fairness.remove(id);
+            self.resources.remove(id);
         } else {
             self.line.entry(place).or_insert(Waiting { job: id, since });
         }
@@ -440,12 +443,12 @@ impl Reference {
         let released: Vec<JobId> = self.held.iter().filter(|id| !is_held(id)).copied().collect();
         for id in released {
             self.held.remove(&id);
-            self.place(id, since);
+            self.update_position(id, since);
         }
     }
 
     /// Records which queues have rules, and which groups are on hold.
-    fn note_rules(&mut self, index: Index) {
+    fn record_rules(&mut self, index: Index) {
         if self.machine.level() < Level::GROUPS {
             self.without_turns = index;
         }
@@ -454,35 +457,41 @@ impl Reference {
             if !(Rules { per_group: GroupRules::default(), ..rules }).is_empty()
                 || self.machine.bulk_operations().is_changing(name)
             {
-                self.ruled.insert(name.clone(), index);
+                self.last_rules_index.insert(name.clone(), index);
             }
             if !rules.per_group.is_empty() {
-                self.group_ruled.insert(name.clone(), index);
+                self.last_group_rules_index.insert(name.clone(), index);
             }
             let groups = self.machine.groups(name, usize::MAX).busiest;
             let held = groups.into_iter().filter(|group| group.held_until_ms.is_some());
-            self.group_held.extend(held.map(|group| ((name.clone(), group.name), index)));
+            self.last_group_hold_index
+                .extend(held.map(|group| ((name.clone(), group.name), index)));
         }
     }
 
     /// Returns whether a rule or a hold may have blocked a ready job at or after `index`.
     fn may_be_blocked(&self, job: &Job, index: Index) -> bool {
         let applies = |last: Option<&Index>| last.is_some_and(|last| *last >= index);
-        applies(self.ruled.get(&job.queue))
+        applies(self.last_rules_index.get(&job.queue))
             || job.group().is_some_and(|group| {
-                applies(self.group_ruled.get(&job.queue))
-                    || applies(self.group_held.get(&(job.queue.clone(), group.clone())))
+                applies(self.last_group_rules_index.get(&job.queue))
+                    || applies(self.last_group_hold_index.get(&(job.queue.clone(), group.clone())))
             })
     }
 
     /// Checks an entry's assignments: fences increase, and no job was skipped unfairly.
-    fn assigned(&mut self, index: Index, term: Term, events: &[Event]) -> Result<(), Violation> {
+    fn check_assignments(
+        &mut self,
+        index: Index,
+        term: Term,
+        events: &[Event],
+    ) -> Result<(), Violation> {
         for event in events {
             if let Event::Assigned { job, .. } = event {
-                self.place(*job, index);
+                self.update_position(*job, index);
             }
         }
-        self.resources.assigned(&self.machine, events)?;
+        self.resources.check_assignments(&self.machine, events)?;
         let knew = self.proposed.get(&index).filter(|(by, _)| *by == term).map(|(_, knew)| *knew);
         for event in events {
             let Event::Assigned { worker, job, fence, .. } = event else { continue };
@@ -543,7 +552,8 @@ impl Reference {
             return Ok(());
         }
         for (_, waiting) in self.line.range(..=started.first_place() | SEQUENCE_MAX) {
-            let is_named = self.named.get(&waiting.job).is_some_and(|at| *at > knew);
+            let is_named =
+                self.last_assignment_index.get(&waiting.job).is_some_and(|at| *at > knew);
             if waiting.since <= knew
                 && !is_named
                 && let Some(job) = self.machine.job(waiting.job)
@@ -552,7 +562,7 @@ impl Reference {
                 && job.size().is_plain()
                 && worker.takes(&job.class())
             {
-                self.fairness.passed(job, started, index, has_turns)?;
+                self.fairness.check_overtake(job, started, index, has_turns)?;
             }
         }
         let machine = &self.machine;
@@ -607,7 +617,7 @@ mod tests {
                 &mut reference,
                 Command::SubmitJob(vec![NewJob::plain(id(number), queue, body)]),
             );
-            reference.place(id(number), index);
+            reference.update_position(id(number), index);
         }
         reference
     }
@@ -618,8 +628,8 @@ mod tests {
         let pairs: Vec<Pair> = jobs.iter().map(pair).collect();
         let (index, events) = apply(reference, Command::AssignJob(pairs.clone()));
         reference.proposed.insert(index, (Term(1), Index(knew)));
-        reference.named.extend(pairs.iter().map(|pair| (pair.job, index)));
-        reference.assigned(index, Term(1), &events)
+        reference.last_assignment_index.extend(pairs.iter().map(|pair| (pair.job, index)));
+        reference.check_assignments(index, Term(1), &events)
     }
 
     #[test]
@@ -634,7 +644,7 @@ mod tests {
     fn job_that_the_leader_did_not_know_to_wait_is_not_passed_over() {
         assert_eq!(assign(&mut reference(), &[2], 1), Ok(()));
         let mut reference = reference();
-        reference.named.insert(id(1), Index(5));
+        reference.last_assignment_index.insert(id(1), Index(5));
         assert_eq!(assign(&mut reference, &[2], 4), Ok(()), "it was proposed for somebody");
     }
 
@@ -645,18 +655,22 @@ mod tests {
         };
         let command = Command::SubmitAtomic(vec![job(1), job(4)]);
         let before = reference();
-        let together = AtomicJobs::before(&before.machine, &command);
+        let together = AtomicJobs::before_entry(&before.machine, &command);
         let all = Outcome::SubmittedAtomic(Ok(vec![false, true]));
         let none = Outcome::SubmittedAtomic(Err(NotTaken {
             position: 1,
             outcome: SubmitOutcome::Draining,
         }));
-        assert_eq!(together.after(&before.machine, &none), Ok(()), "job 1 was there before");
-        assert!(together.after(&before.machine, &all).unwrap_err().contains("in part"));
+        assert_eq!(
+            together.check_outcome(&before.machine, &none),
+            Ok(()),
+            "job 1 was there before"
+        );
+        assert!(together.check_outcome(&before.machine, &all).unwrap_err().contains("in part"));
         let mut after = reference();
         apply(&mut after, command.clone());
-        assert_eq!(together.after(&after.machine, &all), Ok(()));
-        assert!(together.after(&after.machine, &none).unwrap_err().contains("in part"));
+        assert_eq!(together.check_outcome(&after.machine, &all), Ok(()));
+        assert!(together.check_outcome(&after.machine, &none).unwrap_err().contains("in part"));
     }
 
     #[test]

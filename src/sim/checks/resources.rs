@@ -40,7 +40,7 @@ impl ResourceWatch {
     }
 
     /// Adopts a machine's grants without checking them.
-    pub(super) fn jump(&mut self, machine: &Machine) {
+    pub(super) fn reset_to(&mut self, machine: &Machine) {
         self.passes.clear();
         self.holdings.clear();
         for grant in machine.allocations().grants() {
@@ -54,12 +54,12 @@ impl ResourceWatch {
     }
 
     /// Records that a job is no longer ready.
-    pub(super) fn forget(&mut self, job: JobId) {
+    pub(super) fn remove(&mut self, job: JobId) {
         self.passes.remove(&job);
     }
 
     /// Checks the workers to which an entry has assigned jobs.
-    pub(super) fn assigned(
+    pub(super) fn check_assignments(
         &mut self,
         machine: &Machine,
         events: &[Event],

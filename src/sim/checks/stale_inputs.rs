@@ -14,7 +14,7 @@ const REMEMBERED_MAX: usize = 8192;
 
 /// An input as an attempt found it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct ObservedInput {
     id: JobId,
     sequence: u64,
     fence: Option<Fence>,
@@ -24,18 +24,24 @@ struct Seen {
 /// For each job by sequence number, the inputs that its last attempt without checkpoints found.
 /// All of the job's checkpoints are from that attempt or later ones.
 #[derive(Debug, Default)]
-pub(super) struct StaleInputWatch(BTreeMap<u64, Vec<Seen>>);
+pub(super) struct StaleInputWatch(BTreeMap<u64, Vec<ObservedInput>>);
 
 impl StaleInputWatch {
     /// Checks the state after an entry.
-    pub(super) fn applied(&mut self, machine: &Machine, events: &[Event]) -> Result<(), Violation> {
+    pub(super) fn on_applied(
+        &mut self,
+        machine: &Machine,
+        events: &[Event],
+    ) -> Result<(), Violation> {
         if machine.level() < Level::PLACEMENT {
             return Ok(());
         }
         for event in events {
             match *event {
-                Event::Assigned { job, .. } => self.started(machine, job),
-                Event::Ended { job, status: Status::Completed } => self.completed(machine, job)?,
+                Event::Assigned { job, .. } => self.record_start(machine, job),
+                Event::Ended { job, status: Status::Completed } => {
+                    self.check_completed(machine, job)?
+                }
                 Event::Ended { .. } | Event::Withdrawn { .. } => {}
             }
         }
@@ -43,22 +49,23 @@ impl StaleInputWatch {
         Ok(())
     }
 
-    fn started(&mut self, machine: &Machine, id: JobId) {
+    fn record_start(&mut self, machine: &Machine, id: JobId) {
         let Some(job) = machine.job(id).filter(|job| job.has_inputs()) else { return };
         if job.constraints().ignores_after {
             // The user has asked for a run with whatever the inputs are.
             self.0.remove(&job.sequence);
         } else if !job.has_checkpoints() {
-            let inputs = machine.inputs_of(job).map(|input| seen(machine, input.id));
+            let inputs = machine.inputs_of(job).map(|input| observe_input(machine, input.id));
             self.0.insert(job.sequence, inputs.flatten().collect());
         }
     }
 
-    fn completed(&mut self, machine: &Machine, id: JobId) -> Result<(), Violation> {
+    fn check_completed(&mut self, machine: &Machine, id: JobId) -> Result<(), Violation> {
         let Some(job) = machine.job(id) else { return Ok(()) };
         let inputs = self.0.remove(&job.sequence).filter(|_| job.has_checkpoints());
-        let has_changed = |then: &Seen| {
-            seen(machine, then.id).is_some_and(|now| now.sequence == then.sequence && now != *then)
+        let has_changed = |then: &ObservedInput| {
+            observe_input(machine, then.id)
+                .is_some_and(|now| now.sequence == then.sequence && now != *then)
         };
         match inputs.into_iter().flatten().find(has_changed) {
             Some(input) => Err(format!(
@@ -71,8 +78,8 @@ impl StaleInputWatch {
     }
 }
 
-fn seen(machine: &Machine, id: JobId) -> Option<Seen> {
+fn observe_input(machine: &Machine, id: JobId) -> Option<ObservedInput> {
     let job = machine.job(id)?;
     let is_completed = job.status == Status::Completed;
-    Some(Seen { id, sequence: job.sequence, fence: job.fence(), is_completed })
+    Some(ObservedInput { id, sequence: job.sequence, fence: job.fence(), is_completed })
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::Ask;
+use crate::client::worker_protocol::CallTag;
 use crate::jobs::command::{Registration, StatusUpdate};
 use crate::replica::view::Notice;
 use crate::sim::violation::Violation;
@@ -49,7 +49,7 @@ impl ConductChecker {
     /// Observes an input before the worker handles it. `own` is the worker's incarnation.
     pub(in crate::sim) fn observe_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {
-            Input::Answer(ask, answer) => self.answered(*ask, answer, own),
+            Input::Response(tag, answer) => self.on_response(*tag, answer, own),
             Input::Measured(..) => {}
             Input::Notice(Notice::Begin { assignment, deaths, .. })
                 if deaths.count >= DEATHS_MIN =>
@@ -88,7 +88,7 @@ impl ConductChecker {
         }
     }
 
-    fn answered(&mut self, ask: Ask, answer: &Result<Reply, Error>, own: Incarnation) {
+    fn on_response(&mut self, tag: CallTag, answer: &Result<Reply, Error>, own: Incarnation) {
         self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
         let refusal = answer.as_ref().err().and_then(Error::refusal);
         if refusal.is_some_and(|no| no.code == Code::FailedPrecondition) {
@@ -96,8 +96,8 @@ impl ConductChecker {
             self.blameless = None;
             self.bystanders.clear();
         }
-        match (ask, answer) {
-            (Ask::Register { incarnation, sent }, Ok(reply)) if incarnation == own => {
+        match (tag, answer) {
+            (CallTag::Register { incarnation, sent }, Ok(reply)) if incarnation == own => {
                 self.blameless = Some(own).filter(|_| self.crashed != Some(own));
                 self.acknowledged = sent;
                 if let Reply::ProcessRegistered { withdrawn } = reply {
@@ -105,16 +105,16 @@ impl ConductChecker {
                 }
             }
             (
-                Ask::Heartbeat { incarnation, sent, .. },
+                CallTag::Heartbeat { incarnation, sent, .. },
                 Ok(Reply::HeartbeatAck { withdrawn, .. } | Reply::LeasesRenewed { withdrawn, .. }),
             ) if incarnation == own => {
                 self.acknowledged = self.acknowledged.max(sent);
                 self.ordered.retain(|fence, _| withdrawn.iter().all(|it| it.fence != *fence));
             }
-            (Ask::Leave { incarnation }, Ok(_)) => {
+            (CallTag::Deregister { incarnation }, Ok(_)) => {
                 self.blameless = self.blameless.filter(|it| *it != incarnation);
             }
-            (Ask::Report, _) if answer.is_ok() || refusal.is_some() => self.open_report.clear(),
+            (CallTag::Report, _) if answer.is_ok() || refusal.is_some() => self.open_report.clear(),
             (_, Ok(_) | Err(_)) => {}
         }
     }
@@ -127,13 +127,13 @@ impl ConductChecker {
     ) -> Result<(), Violation> {
         match action {
             // Repeating a registration ends no incarnation.
-            Action::Call { ask: Ask::DeclareProcess { .. }, .. } => {}
+            Action::Call { tag: CallTag::DeclareProcess { .. }, .. } => {}
             Action::Call { request, .. } => return self.check_request(request),
             Action::Order(Order::Start(start)) => {
                 self.ordered.insert(start.fence, now);
                 self.leased.extend(start.lease_ms.map(|_| start.fence));
             }
-            Action::Prolong(prolong) => drop(self.leased.insert(prolong.fence)),
+            Action::ExtendLease(prolong) => drop(self.leased.insert(prolong.fence)),
             Action::KillCommands(commands) => {
                 self.ordered.retain(|fence, _| commands.iter().all(|(it, _)| it != fence));
             }
@@ -144,7 +144,7 @@ impl ConductChecker {
                 self.has_killed_a_guard = true;
                 self.ordered.clear();
             }
-            Action::Order(_) | Action::KillGuard | Action::StartGuard | Action::Keep(_) => {}
+            Action::Order(_) | Action::KillGuard | Action::StartGuard | Action::SaveReports(_) => {}
         }
         Ok(())
     }
@@ -152,10 +152,10 @@ impl ConductChecker {
     fn check_request(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
-            Request::BatchUpdateJobStatus(updates) => self.reports(updates.iter()),
+            Request::BatchUpdateJobStatus(updates) => self.check_reports(updates.iter()),
             Request::ReportAttempts(reports) => {
                 self.bystanders.retain(|fence| reports.iter().all(|it| it.update.fence != *fence));
-                self.reports(reports.iter().map(|it| &it.update))
+                self.check_reports(reports.iter().map(|it| &it.update))
             }
             Request::ReleaseJobs(release) if !release.leaving => {
                 self.bystanders.retain(|fence| release.jobs.iter().all(|(_, it)| it != fence));
@@ -169,7 +169,7 @@ impl ConductChecker {
                     .all(|it| process.kept.iter().any(|(_, kept)| kept == it)) =>
             {
                 self.bystanders.retain(|fence| process.kept.iter().all(|(_, it)| it != fence));
-                self.registers(registration)
+                self.check_registration(registration)
             }
             Request::ReleaseJobs(_) | Request::RegisterWorker(_) | Request::RegisterProcess(..)
                 if !self.open_report.is_empty() =>
@@ -180,12 +180,12 @@ impl ConductChecker {
                     request.name()
                 ))
             }
-            Request::RegisterWorker(registration) => self.registers(registration),
+            Request::RegisterWorker(registration) => self.check_registration(registration),
             _ => Ok(()),
         }
     }
 
-    fn reports<'a>(
+    fn check_reports<'a>(
         &mut self,
         updates: impl Iterator<Item = &'a StatusUpdate> + Clone,
     ) -> Result<(), Violation> {
@@ -201,7 +201,7 @@ impl ConductChecker {
         }
     }
 
-    fn registers(&mut self, new: &Registration) -> Result<(), Violation> {
+    fn check_registration(&mut self, new: &Registration) -> Result<(), Violation> {
         if let Some(former) = self.blameless.filter(|it| new.gave_up != Some(*it)) {
             return Err(format!(
                 "registered without giving up incarnation {former}; expected its jobs to keep \
@@ -218,7 +218,7 @@ impl ConductChecker {
     }
 
     /// Checks that a running command still has a lease.
-    pub(in crate::sim) fn runs(
+    pub(in crate::sim) fn check_lease(
         &self,
         fence: Fence,
         lease_ms: u64,

@@ -19,7 +19,7 @@ const LEASES_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) enum Observation {
     /// The cluster has told the worker that an attempt has this lease.
-    Told(Fence, u64),
+    LeaseGranted(Fence, u64),
     Started(Fence),
     /// The attempt has a long lease, so only its result, a cancel or a timeout may end it.
     Protected(JobId, Fence),
@@ -48,7 +48,7 @@ impl WorkerLeases {
         !self.protected.is_empty()
     }
 
-    pub(in crate::sim) fn acknowledged(&mut self, sent: u64) {
+    pub(in crate::sim) fn on_acknowledged(&mut self, sent: u64) {
         self.acknowledged = self.acknowledged.max(sent);
     }
 
@@ -56,19 +56,19 @@ impl WorkerLeases {
         if lease_ms > self.lease_ms(fence) {
             self.leases.insert(fence, lease_ms);
             keep_last(&mut self.leases, LEASES_MAX);
-            self.observations.push(Observation::Told(fence, lease_ms));
+            self.observations.push(Observation::LeaseGranted(fence, lease_ms));
         }
     }
 
-    pub(in crate::sim) fn started(&mut self, fence: Fence) {
+    pub(in crate::sim) fn on_started(&mut self, fence: Fence) {
         self.observations.push(Observation::Started(fence));
     }
 
-    pub(in crate::sim) fn stopped(&mut self, fence: Fence) {
+    pub(in crate::sim) fn on_stopped(&mut self, fence: Fence) {
         self.exposed.remove(&fence);
     }
 
-    pub(in crate::sim) fn reported(&mut self, fence: Fence) {
+    pub(in crate::sim) fn on_reported(&mut self, fence: Fence) {
         self.protected.remove(&fence);
     }
 

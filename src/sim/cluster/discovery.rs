@@ -10,7 +10,7 @@ use crate::sim::actors::calls::node_at;
 use crate::sim::cluster::node::Node;
 use crate::sim::event::EventKind;
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, place};
+use crate::sim::world::{World, node_index};
 use crate::types::{Level, NodeId};
 use crate::wire::hello::{Greeting, Role};
 
@@ -20,27 +20,27 @@ const PAUSE_MS_MAX: u64 = 1000;
 
 impl World {
     /// Makes a newly started node dial the others.
-    pub(super) fn call_others(&mut self, id: NodeId, life: u64) {
+    pub(super) fn dial_peers(&mut self, id: NodeId, life: u64) {
         if self.has_operator() {
             return;
         }
         for to in (1..=self.plan.nodes).map(NodeId).filter(|to| *to != id) {
-            let after = self.network.takes(self.now);
-            let call = EventKind::Call { from: id, life, to, pause_ms: PAUSE_MS_MIN };
-            self.later(after, call);
+            let after = self.network.random_latency_ms(self.now);
+            let call = EventKind::Dial { from: id, life, to, pause_ms: PAUSE_MS_MIN };
+            self.schedule_after(after, call);
         }
     }
 
-    pub(in crate::sim) fn call(
+    pub(in crate::sim) fn dial(
         &mut self,
         from: NodeId,
         life: u64,
         to: NodeId,
         pause_ms: u64,
     ) -> Result<(), Violation> {
-        if self.alive(from, life).is_some() && !self.greet(from, to, to)? {
+        if self.node_if_alive(from, life).is_some() && !self.handshake(from, to, to)? {
             let next_ms = (pause_ms * 2).min(PAUSE_MS_MAX);
-            self.later(pause_ms, EventKind::Call { from, life, to, pause_ms: next_ms });
+            self.schedule_after(pause_ms, EventKind::Dial { from, life, to, pause_ms: next_ms });
         }
         Ok(())
     }
@@ -50,25 +50,26 @@ impl World {
         let mut calls = Vec::new();
         for node in self.nodes.iter().filter(|node| self.now >= node.paused_until) {
             let routes = node.view.iter().flat_map(|view| &view.routes);
-            let unlinked = routes
-                .filter(|route| route.id != node.name && self.reached(node.id, route.id).is_none());
+            let unlinked = routes.filter(|route| {
+                route.id != node.name && self.route_to(node.id, route.id).is_none()
+            });
             calls.extend(
                 unlinked.filter_map(|route| Some((node.id, node_at(&route.addr)?, route.id))),
             );
         }
         calls
             .into_iter()
-            .try_for_each(|(from, to, expects)| self.greet(from, to, expects).map(drop))
+            .try_for_each(|(from, to, expects)| self.handshake(from, to, expects).map(drop))
     }
 
     /// Uses the sender's routes to find the machine that receives messages for the node `name`.
-    pub(in crate::sim) fn reached(&self, from: NodeId, name: NodeId) -> Option<NodeId> {
+    pub(in crate::sim) fn route_to(&self, from: NodeId, name: NodeId) -> Option<NodeId> {
         if !self.has_operator() {
             return Some(name);
         }
-        let caller = self.nodes.get(place(from))?;
+        let caller = self.nodes.get(node_index(from))?;
         let route = caller.view.as_ref()?.routes.iter().find(|route| route.id == name)?;
-        let callee = self.nodes.get(place(node_at(&route.addr)?))?;
+        let callee = self.nodes.get(node_index(node_at(&route.addr)?))?;
         let stands = caller.links.get(&callee.id) == Some(&callee.life)
             && callee.name == name
             && route.dir.is_none_or(|dir| dir == callee.dir)
@@ -77,16 +78,16 @@ impl World {
     }
 
     /// Returns a machine's node id.
-    pub(in crate::sim) fn name(&self, id: NodeId) -> NodeId {
-        self.nodes.get(place(id)).map_or(id, |node| node.name)
+    pub(in crate::sim) fn node_id_of(&self, id: NodeId) -> NodeId {
+        self.nodes.get(node_index(id)).map_or(id, |node| node.name)
     }
 
     /// Performs the handshake with the machine at a node's expected address. Returns whether it
     /// responded.
-    fn greet(&mut self, from: NodeId, to: NodeId, expects: NodeId) -> Result<bool, Violation> {
+    fn handshake(&mut self, from: NodeId, to: NodeId, expects: NodeId) -> Result<bool, Violation> {
         let now = self.now;
         let up = |id| {
-            let node = self.nodes.get(place(id)).filter(|node| node.replica.is_some())?;
+            let node = self.nodes.get(node_index(id)).filter(|node| node.replica.is_some())?;
             Some((node, node.view.as_ref()?, self.net_config(node)))
         };
         let (Some((caller, calling, own)), Some((callee, called, other))) = (up(from), up(to))
@@ -94,8 +95,8 @@ impl World {
             return Ok(false);
         };
         if now < callee.paused_until
-            || !self.network.reaches(now, from, to)
-            || !self.network.reaches(now, to, from)
+            || !self.network.can_reach(now, from, to)
+            || !self.network.can_reach(now, to, from)
         {
             return Ok(false);
         }
@@ -109,7 +110,10 @@ impl World {
                 {
                     caller.links.insert(to, life);
                 }
-                self.turn(to, Input::Met { who, met: discovery::of_caller(&hello, other.dir) })?;
+                self.deliver_input(
+                    to,
+                    Input::Met { who, met: discovery::of_caller(&hello, other.dir) },
+                )?;
                 Greeting::Welcome(welcome)
             }
             Err(reject) if reject.log.is_some_and(|log| log.retired) => {
@@ -118,7 +122,7 @@ impl World {
             Err(reject) => Greeting::Reject(reject),
         };
         if let Some(met) = discovery::of_answer(&greeting, expects, own.dir) {
-            self.turn(from, Input::Met { who: expects, met })?;
+            self.deliver_input(from, Input::Met { who: expects, met })?;
         }
         Ok(true)
     }
@@ -142,7 +146,7 @@ impl World {
 
     /// Returns the list of initial members that every node is given.
     pub(in crate::sim) fn peers(&self) -> Vec<(NodeId, String)> {
-        (1..=self.founders).map(|id| (NodeId(id), format!("sim:{id}"))).collect()
+        (1..=self.initial_nodes).map(|id| (NodeId(id), format!("sim:{id}"))).collect()
     }
 
     /// Returns whether two nodes can connect. Each node must support the other's level. If a node
@@ -150,7 +154,7 @@ impl World {
     pub(in crate::sim) fn may_link(&self, one: NodeId, other: NodeId) -> bool {
         let follows = |this: NodeId, that: NodeId| {
             let needed = self.replica(that).map(|it| it.raft().configuration().level);
-            self.nodes.get(place(this)).is_none_or(|node| Some(node.level_max) >= needed)
+            self.nodes.get(node_index(this)).is_none_or(|node| Some(node.level_max) >= needed)
         };
         if self.level > Level::FIRST && !(follows(one, other) && follows(other, one)) {
             return false;
@@ -163,7 +167,7 @@ impl World {
             let mut voters =
                 replica.iter().flat_map(|replica| &replica.raft().configuration().voters);
             let recorded = voters.find(|voter| voter.id == that).and_then(|voter| voter.dir);
-            let dir = self.nodes.get(place(that)).map(|node| node.dir);
+            let dir = self.nodes.get(node_index(that)).map(|node| node.dir);
             recorded.is_none() || recorded == dir
         };
         accepts(one, other) && accepts(other, one)

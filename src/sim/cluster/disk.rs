@@ -18,7 +18,7 @@ type Sector = [u8; SECTOR_BYTES];
 /// A file's visible bytes, and the data needed to restore its durable state.
 #[derive(Clone, Debug, Default)]
 struct Content {
-    now: Vec<u8>,
+    visible: Vec<u8>,
     /// The durable length. Bytes beyond this length were written since the last sync.
     durable_len: usize,
     /// The durable contents of sectors that were overwritten since the last sync.
@@ -33,7 +33,7 @@ impl Content {
         let mut sector = [0; SECTOR_BYTES];
         let start = number * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.durable_len);
-        if let Some(bytes) = self.now.get(start..end)
+        if let Some(bytes) = self.visible.get(start..end)
             && let Some(place) = sector.get_mut(..bytes.len())
         {
             place.copy_from_slice(bytes);
@@ -53,16 +53,16 @@ impl Content {
                 self.unsynced.insert(number, on_disk);
             }
         }
-        if self.now.len() < end {
-            self.now.resize(end, 0);
+        if self.visible.len() < end {
+            self.visible.resize(end, 0);
         }
-        if let Some(place) = self.now.get_mut(start..end) {
+        if let Some(place) = self.visible.get_mut(start..end) {
             place.copy_from_slice(bytes);
         }
     }
 
     fn set_len(&mut self, bytes: usize) {
-        self.now.resize(bytes, 0);
+        self.visible.resize(bytes, 0);
         self.durable_len = self.durable_len.min(bytes);
         let sectors = bytes.div_ceil(SECTOR_BYTES);
         self.unsynced.split_off(&sectors);
@@ -71,54 +71,55 @@ impl Content {
 
     fn sync(&mut self) {
         self.unsynced.clear();
-        self.durable_len = self.now.len();
+        self.durable_len = self.visible.len();
     }
 
     /// Fails a sync: nothing reaches the disk, yet all sectors are marked clean.
-    fn sync_failed(&mut self) {
+    fn fail_sync(&mut self) {
         self.lost.append(&mut self.unsynced);
-        for number in self.durable_len / SECTOR_BYTES..self.now.len().div_ceil(SECTOR_BYTES) {
+        for number in self.durable_len / SECTOR_BYTES..self.visible.len().div_ceil(SECTOR_BYTES) {
             let on_disk = self.sector(number);
             self.lost.entry(number).or_insert(on_disk);
         }
-        self.durable_len = self.now.len();
+        self.durable_len = self.visible.len();
     }
 
-    fn put_back(&mut self, number: usize, sector: &Sector) {
+    fn restore_sector(&mut self, number: usize, sector: &Sector) {
         let start = number * SECTOR_BYTES;
-        let end = (start + SECTOR_BYTES).min(self.now.len());
+        let end = (start + SECTOR_BYTES).min(self.visible.len());
         if let (Some(place), Some(bytes)) =
-            (self.now.get_mut(start..end), sector.get(..end.saturating_sub(start)))
+            (self.visible.get_mut(start..end), sector.get(..end.saturating_sub(start)))
         {
             place.copy_from_slice(bytes);
         }
     }
 
     /// Cuts the power. A random subset of the unsynced sectors reaches the disk.
-    fn cut(&mut self, rng: &mut Rng, torn: bool) {
+    fn cut_power(&mut self, rng: &mut Rng, torn: bool) {
         let mut lands = || torn && rng.bool();
         for (number, sector) in std::mem::take(&mut self.unsynced) {
             if !lands() {
-                self.put_back(number, &sector);
+                self.restore_sector(number, &sector);
             }
         }
         for (number, sector) in std::mem::take(&mut self.lost) {
-            self.put_back(number, &sector);
+            self.restore_sector(number, &sector);
         }
-        if self.now.len() > self.durable_len {
+        if self.visible.len() > self.durable_len {
             if lands() {
-                for number in self.durable_len / SECTOR_BYTES..self.now.len().div_ceil(SECTOR_BYTES)
+                for number in
+                    self.durable_len / SECTOR_BYTES..self.visible.len().div_ceil(SECTOR_BYTES)
                 {
                     if !lands() {
                         let on_disk = self.sector(number);
-                        self.put_back(number, &on_disk);
+                        self.restore_sector(number, &on_disk);
                     }
                 }
             } else {
-                self.now.truncate(self.durable_len);
+                self.visible.truncate(self.durable_len);
             }
         }
-        self.durable_len = self.now.len();
+        self.durable_len = self.visible.len();
     }
 }
 
@@ -154,15 +155,15 @@ struct State {
 
 impl State {
     fn used_bytes(&self) -> u64 {
-        self.names.values().map(|content| lock(content).now.len() as u64).sum()
+        self.names.values().map(|content| lock(content).visible.len() as u64).sum()
     }
 
     /// Fails unless there is space for a file to have this length.
-    fn make_room(&self, content: &Shared, length: u64) -> io::Result<()> {
-        let growth = length.saturating_sub(lock(content).now.len() as u64);
+    fn check_space(&self, content: &Shared, length: u64) -> io::Result<()> {
+        let growth = length.saturating_sub(lock(content).visible.len() as u64);
         let exceeds = |capacity| self.used_bytes() + growth > capacity;
         match growth > 0 && (self.full || self.capacity_bytes.is_some_and(exceeds)) {
-            true => Err(full()),
+            true => Err(disk_full_error()),
             false => Ok(()),
         }
     }
@@ -193,7 +194,7 @@ impl SimDisk {
     }
 
     /// Counts a mutating call, and returns how much of it takes effect.
-    fn enter(state: &mut State) -> io::Result<Extent> {
+    fn begin_call(state: &mut State) -> io::Result<Extent> {
         match state.pending_fault {
             PendingFault::None => Ok(Extent::Whole),
             PendingFault::CutAfter(0) => {
@@ -266,7 +267,7 @@ impl SimDisk {
             }
         }
         for content in names.values() {
-            lock(content).cut(rng, torn);
+            lock(content).cut_power(rng, torn);
         }
         state.durable_names.clone_from(&names);
         state.names = names;
@@ -279,7 +280,7 @@ impl SimDisk {
         let state = self.state();
         let copy = |(name, content): (&String, &Shared)| {
             let mut content = lock(content).clone();
-            content.cut(&mut Rng::with_seed(0), false);
+            content.cut_power(&mut Rng::with_seed(0), false);
             (name.clone(), Arc::new(Mutex::new(content)))
         };
         let names = state.durable_names.iter().map(copy).collect_map();
@@ -291,7 +292,11 @@ impl SimDisk {
     #[must_use]
     pub fn files(&self) -> Vec<(String, usize)> {
         let state = self.state();
-        state.names.iter().map(|(name, content)| (name.clone(), lock(content).now.len())).collect()
+        state
+            .names
+            .iter()
+            .map(|(name, content)| (name.clone(), lock(content).visible.len()))
+            .collect()
     }
 
     /// Silently corrupts a file.
@@ -299,10 +304,10 @@ impl SimDisk {
         let state = self.state();
         if let Some(content) = state.names.get(name) {
             let mut content = lock(content);
-            change(&mut content.now);
+            change(&mut content.visible);
             content.unsynced.clear();
             content.lost.clear();
-            content.durable_len = content.now.len();
+            content.durable_len = content.visible.len();
         }
     }
 
@@ -314,7 +319,7 @@ impl SimDisk {
     }
 }
 
-fn whole(leave: Extent) -> io::Result<()> {
+fn require_whole(leave: Extent) -> io::Result<()> {
     match leave {
         Extent::Whole => Ok(()),
         Extent::Half => Err(power_off_error()),
@@ -326,11 +331,11 @@ fn power_off_error() -> io::Error {
     io::Error::other("the power is gone")
 }
 
-fn missing() -> io::Error {
+fn not_found_error() -> io::Error {
     io::Error::from(io::ErrorKind::NotFound)
 }
 
-fn full() -> io::Error {
+fn disk_full_error() -> io::Error {
     io::Error::from(io::ErrorKind::StorageFull)
 }
 
@@ -340,25 +345,25 @@ impl Disk for SimDisk {
     fn create(&self, name: &str) -> io::Result<SimFile> {
         let mut state = self.state();
         if state.full {
-            return Err(full());
+            return Err(disk_full_error());
         }
-        whole(Self::enter(&mut state)?)?;
+        require_whole(Self::begin_call(&mut state)?)?;
         let content = Shared::default();
         state.names.insert(name.into(), Arc::clone(&content));
         Ok(SimFile { disk: self.clone(), content })
     }
 
     fn open(&self, name: &str) -> io::Result<SimFile> {
-        let content = self.state().names.get(name).cloned().ok_or_else(missing)?;
+        let content = self.state().names.get(name).cloned().ok_or_else(not_found_error)?;
         Ok(SimFile { disk: self.clone(), content })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         if !state.names.contains_key(from) {
-            return Err(missing());
+            return Err(not_found_error());
         }
-        whole(Self::enter(&mut state)?)?;
+        require_whole(Self::begin_call(&mut state)?)?;
         if let Some(content) = state.names.remove(from) {
             state.names.insert(to.into(), content);
         }
@@ -367,8 +372,8 @@ impl Disk for SimDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
-        whole(Self::enter(&mut state)?)?;
-        state.names.remove(name).map(drop).ok_or_else(missing)
+        require_whole(Self::begin_call(&mut state)?)?;
+        state.names.remove(name).map(drop).ok_or_else(not_found_error)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -381,7 +386,7 @@ impl Disk for SimDisk {
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
         // Directories exist only as prefixes of file names.
-        whole(Self::enter(&mut self.state())?)
+        require_whole(Self::begin_call(&mut self.state())?)
     }
 
     fn sync_inner(&self, _name: &str) -> io::Result<()> {
@@ -390,7 +395,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state();
-        whole(Self::enter(&mut state)?)?;
+        require_whole(Self::begin_call(&mut state)?)?;
         let state = &mut *state;
         state.durable_names.clone_from(&state.names);
         Ok(())
@@ -401,42 +406,42 @@ impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let content = lock(&self.content);
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
-        io::Read::read(&mut content.now.get(start..).unwrap_or_default(), buffer)
+        io::Read::read(&mut content.visible.get(start..).unwrap_or_default(), buffer)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.make_room(&self.content, offset.saturating_add(bytes.len() as u64))?;
+        state.check_space(&self.content, offset.saturating_add(bytes.len() as u64))?;
         let mut content = lock(&self.content);
-        let leave = SimDisk::enter(&mut state)?;
+        let leave = SimDisk::begin_call(&mut state)?;
         match leave {
             Extent::Whole => content.write(bytes, offset),
             Extent::Half => content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset),
             Extent::Fail => {}
         }
-        whole(leave)
+        require_whole(leave)
     }
 
     fn sync(&self) -> io::Result<()> {
-        let leave = SimDisk::enter(&mut self.disk.state())?;
+        let leave = SimDisk::begin_call(&mut self.disk.state())?;
         let mut content = lock(&self.content);
         match leave {
             Extent::Whole => content.sync(),
             Extent::Half => {}
-            Extent::Fail => content.sync_failed(),
+            Extent::Fail => content.fail_sync(),
         }
-        whole(leave)
+        require_whole(leave)
     }
 
     fn size(&self) -> io::Result<u64> {
-        Ok(lock(&self.content).now.len() as u64)
+        Ok(lock(&self.content).visible.len() as u64)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.make_room(&self.content, bytes)?;
+        state.check_space(&self.content, bytes)?;
         let mut content = lock(&self.content);
-        whole(SimDisk::enter(&mut state)?)?;
+        require_whole(SimDisk::begin_call(&mut state)?)?;
         content.set_len(usize::try_from(bytes).unwrap_or(usize::MAX));
         Ok(())
     }

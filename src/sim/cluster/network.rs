@@ -29,7 +29,7 @@ impl<T: Copy> Temporary<T> {
         Self { value, until }
     }
 
-    pub(in crate::sim) fn at(&self, now: u64) -> Option<T> {
+    pub(in crate::sim) fn value_at(&self, now: u64) -> Option<T> {
         (now < self.until).then_some(self.value)
     }
 }
@@ -37,10 +37,10 @@ impl<T: Copy> Temporary<T> {
 #[derive(Debug)]
 pub(in crate::sim) struct Network {
     pub(in crate::sim) rng: Rng,
-    walls: Vec<Partition>,
+    partitions: Vec<Partition>,
     delay_ms_max: u64,
-    pub(in crate::sim) lose: Temporary<u32>,
-    pub(in crate::sim) repeat: Temporary<u32>,
+    pub(in crate::sim) loss_percent: Temporary<u32>,
+    pub(in crate::sim) duplicate_percent: Temporary<u32>,
     pub(in crate::sim) delay: Temporary<u64>,
     pub(in crate::sim) misrouted: Temporary<u32>,
     /// The bytes that each node can send per second. See `uplinks.rs`.
@@ -52,9 +52,9 @@ impl Network {
         Self {
             delay_ms_max: rng.u64(1..5),
             rng,
-            walls: Vec::new(),
-            lose: Temporary::default(),
-            repeat: Temporary::default(),
+            partitions: Vec::new(),
+            loss_percent: Temporary::default(),
+            duplicate_percent: Temporary::default(),
             delay: Temporary::default(),
             misrouted: Temporary::default(),
             bandwidth: Temporary::default(),
@@ -62,7 +62,7 @@ impl Network {
     }
 
     /// Adds a partition.
-    pub(in crate::sim) fn cut(
+    pub(in crate::sim) fn partition(
         &mut self,
         now: u64,
         from: Nodes,
@@ -71,16 +71,23 @@ impl Network {
         flap_ms: u64,
         for_ms: u64,
     ) {
-        self.walls.retain(|wall| now < wall.until);
-        self.walls.push(Partition { from, to, both, flap_ms, since: now, until: now + for_ms });
+        self.partitions.retain(|wall| now < wall.until);
+        self.partitions.push(Partition {
+            from,
+            to,
+            both,
+            flap_ms,
+            since: now,
+            until: now + for_ms,
+        });
     }
 
     /// Returns whether no partition blocks this direction.
-    pub(in crate::sim) fn reaches(&self, now: u64, from: NodeId, to: NodeId) -> bool {
-        !self.walls.iter().any(|wall| {
+    pub(in crate::sim) fn can_reach(&self, now: u64, from: NodeId, to: NodeId) -> bool {
+        !self.partitions.iter().any(|wall| {
             let stands = wall.flap_ms == 0 || ((now - wall.since) / wall.flap_ms).is_multiple_of(2);
-            let between = wall.from.has(from) && wall.to.has(to)
-                || wall.both && wall.to.has(from) && wall.from.has(to);
+            let between = wall.from.contains(from) && wall.to.contains(to)
+                || wall.both && wall.to.contains(from) && wall.from.contains(to);
             now < wall.until && stands && between
         })
     }
@@ -90,37 +97,37 @@ impl Network {
     }
 
     /// Decides whether a message is lost.
-    pub(in crate::sim) fn loses(&mut self, now: u64) -> bool {
-        let percent = self.lose.at(now);
+    pub(in crate::sim) fn should_drop(&mut self, now: u64) -> bool {
+        let percent = self.loss_percent.value_at(now);
         self.chance(percent)
     }
 
     /// Decides whether a message is duplicated.
-    pub(super) fn repeats(&mut self, now: u64) -> bool {
-        let percent = self.repeat.at(now);
+    pub(super) fn should_duplicate(&mut self, now: u64) -> bool {
+        let percent = self.duplicate_percent.value_at(now);
         self.chance(percent)
     }
 
     /// Decides whether a snapshot chunk is lost or misordered.
-    pub(super) fn strays(&mut self, now: u64) -> bool {
-        let percent = self.misrouted.at(now);
+    pub(super) fn should_disrupt_chunk(&mut self, now: u64) -> bool {
+        let percent = self.misrouted.value_at(now);
         self.chance(percent)
     }
 
     /// Picks a message's latency. A limited link keeps the order of its messages, like TCP.
-    pub(in crate::sim) fn takes(&mut self, now: u64) -> u64 {
-        if self.bandwidth.at(now).is_some() {
+    pub(in crate::sim) fn random_latency_ms(&mut self, now: u64) -> u64 {
+        if self.bandwidth.value_at(now).is_some() {
             return self.delay_ms_max;
         }
-        let max = self.delay.at(now).unwrap_or(self.delay_ms_max);
+        let max = self.delay.value_at(now).unwrap_or(self.delay_ms_max);
         self.rng.u64(1..=max)
     }
 
     /// Removes all network faults.
     pub(in crate::sim) fn heal(&mut self) {
-        self.walls.clear();
-        self.lose = Temporary::default();
-        self.repeat = Temporary::default();
+        self.partitions.clear();
+        self.loss_percent = Temporary::default();
+        self.duplicate_percent = Temporary::default();
         self.delay = Temporary::default();
         self.misrouted = Temporary::default();
     }

@@ -8,68 +8,69 @@ use crate::sim::cluster::disk::SimDisk;
 use crate::sim::event::EventKind;
 use crate::sim::faults::Nodes;
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, place};
+use crate::sim::world::{World, node_index};
 use crate::types::{Index, NodeId};
 
 /// A disk that was removed from its node, with its known state.
 pub(in crate::sim) struct OldDisk {
     disk: SimDisk,
-    doubtful: Option<Persist>,
+    in_flight_batch: Option<Persist>,
     last_record: (u64, u64),
 }
 
 impl World {
     /// Temporarily gives nodes empty disks. Every other node must have durably recorded the cluster
     /// and these nodes' directories.
-    pub(in crate::sim) fn take_disks(&mut self, who: Nodes, for_ms: u64) {
+    pub(in crate::sim) fn swap_in_empty_disks(&mut self, who: Nodes, for_ms: u64) {
         let is_safe = self.nodes.iter().all(|node| {
-            let is_whole = !node.rotted && node.rots.is_none() && node.out.is_none();
+            let is_whole =
+                !node.is_damaged && node.pending_damage.is_none() && node.down_reason.is_none();
             is_whole
                 && node.old_disk.is_none()
-                && (who.has(node.id) || self.remembers(node.id, who))
+                && (who.contains(node.id) || self.has_recorded_dirs(node.id, who))
         });
-        if !is_safe || self.nodes.iter().all(|node| who.has(node.id)) {
+        if !is_safe || self.nodes.iter().all(|node| who.contains(node.id)) {
             return;
         }
-        for id in (1..=self.plan.nodes).map(NodeId).filter(|id| who.has(*id)) {
-            self.end_for_disk(id);
-            let Some(node) = self.nodes.get_mut(place(id)) else { continue };
+        for id in (1..=self.plan.nodes).map(NodeId).filter(|id| who.contains(*id)) {
+            self.stop_for_disk_change(id);
+            let Some(node) = self.nodes.get_mut(node_index(id)) else { continue };
             node.old_disk = Some(OldDisk {
                 disk: std::mem::take(&mut node.disk),
-                doubtful: node.doubtful.take(),
+                in_flight_batch: node.in_flight_batch.take(),
                 last_record: std::mem::take(&mut node.last_record),
             });
-            if let Some(durable) = self.durable.get_mut(place(id)) {
-                durable.take_out();
+            if let Some(durable) = self.durable.get_mut(node_index(id)) {
+                durable.swap_out();
             }
         }
         self.report.new_disks += 1;
-        self.later(for_ms, EventKind::OldDisks(self.report.new_disks));
+        self.schedule_after(for_ms, EventKind::OldDisks(self.report.new_disks));
     }
 
     /// Returns whether a running node has durably recorded the directories of all these nodes.
-    fn remembers(&self, id: NodeId, who: Nodes) -> bool {
+    fn has_recorded_dirs(&self, id: NodeId, who: Nodes) -> bool {
         let raft = self.replica(id).map(|replica| replica.raft());
         let known = raft.and_then(|raft| raft.configuration_at(raft.durable_index()));
         known.is_some_and(|known| {
             let knows = |id| known.voters.iter().any(|voter| voter.id == id && voter.dir.is_some());
             !known.cluster.is_unknown()
-                && (1..=self.plan.nodes).map(NodeId).all(|id| !who.has(id) || knows(id))
+                && (1..=self.plan.nodes).map(NodeId).all(|id| !who.contains(id) || knows(id))
         })
     }
 
     pub(in crate::sim) fn return_old_disks(&mut self) {
         for id in (1..=self.plan.nodes).map(NodeId) {
-            if self.nodes.get(place(id)).is_none_or(|node| node.old_disk.is_none()) {
+            if self.nodes.get(node_index(id)).is_none_or(|node| node.old_disk.is_none()) {
                 continue;
             }
-            self.end_for_disk(id);
-            let Some(node) = self.nodes.get_mut(place(id)) else { continue };
+            self.stop_for_disk_change(id);
+            let Some(node) = self.nodes.get_mut(node_index(id)) else { continue };
             let Some(old) = node.old_disk.take() else { continue };
-            (node.disk, node.doubtful, node.last_record) =
-                (old.disk, old.doubtful, old.last_record);
-            if let Some(durable) = self.durable.get_mut(place(id)) {
-                durable.put_back();
+            (node.disk, node.in_flight_batch, node.last_record) =
+                (old.disk, old.in_flight_batch, old.last_record);
+            if let Some(durable) = self.durable.get_mut(node_index(id)) {
+                durable.swap_back();
             }
         }
     }

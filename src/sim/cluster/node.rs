@@ -12,7 +12,7 @@ use crate::sim::cluster::disk::SimDisk;
 use crate::sim::cluster::network::Temporary;
 use crate::sim::cluster::new_disks::OldDisk;
 use crate::sim::cluster::storage::Store;
-use crate::sim::event::Asker;
+use crate::sim::event::Requester;
 use crate::sim::settings::Settings;
 use crate::storage::healing::ASIDE;
 use crate::storage::log::segment_name;
@@ -49,7 +49,7 @@ pub(in crate::sim) struct Node {
     pub(super) links: BTreeMap<NodeId, u64>,
     pub(in crate::sim) disk: SimDisk,
     pub(in crate::sim) rng: Rng,
-    pub(in crate::sim) replica: Option<Replica<Asker>>,
+    pub(in crate::sim) replica: Option<Replica<Requester>>,
     pub(in crate::sim) store: Option<Store>,
     pub(in crate::sim) settings: Settings,
     pub(in crate::sim) dir: DirId,
@@ -63,7 +63,7 @@ pub(in crate::sim) struct Node {
     pub(in crate::sim) paused_until: u64,
     pub(in crate::sim) wall_ahead_ms: i64,
     /// Inputs that are not processed yet.
-    pub(in crate::sim) waiting: Vec<Input<Asker>>,
+    pub(in crate::sim) waiting: Vec<Input<Requester>>,
     /// The latest report of each peer that the replica has not seen yet.
     pub(in crate::sim) conditions: BTreeMap<NodeId, (DirId, Condition)>,
     pub(in crate::sim) starved: Temporary<u64>,
@@ -74,9 +74,9 @@ pub(in crate::sim) struct Node {
     pub(in crate::sim) hung_until: u64,
     pub(in crate::sim) full_until: u64,
     /// Whether the node's disk was damaged and the node has not healed yet.
-    pub(in crate::sim) rotted: bool,
+    pub(in crate::sim) is_damaged: bool,
     /// Why the node can no longer start.
-    pub(in crate::sim) out: Option<String>,
+    pub(in crate::sim) down_reason: Option<String>,
     /// The damage found at startup. This field is set until the operator heals the node.
     pub(in crate::sim) damage: Option<String>,
     /// How long the node waits for the operator. `None` waits for the end of the round.
@@ -84,7 +84,7 @@ pub(in crate::sim) struct Node {
     /// Its next start heals.
     pub(in crate::sim) heals_on_start: bool,
     /// The batch that was in flight when the node last stopped. It may or may not be on disk.
-    pub(in crate::sim) doubtful: Option<Persist>,
+    pub(in crate::sim) in_flight_batch: Option<Persist>,
     /// The position of the last log record.
     pub(in crate::sim) last_record: (u64, u64),
     /// The disk call at which the power fails during the next start.
@@ -92,7 +92,7 @@ pub(in crate::sim) struct Node {
     /// The previous disk, while the node is using a new one.
     pub(in crate::sim) old_disk: Option<OldDisk>,
     /// Damage to apply before the next start.
-    pub(in crate::sim) rots: Option<PendingDamage>,
+    pub(in crate::sim) pending_damage: Option<PendingDamage>,
     /// The scheduled start time. Start events for any other time are stale.
     pub(in crate::sim) starts_at: u64,
     /// The node's id, term, commit index, last index and applied index at the last check.
@@ -109,7 +109,7 @@ impl Node {
             has_joined: false,
             links: BTreeMap::new(),
             disk: SimDisk::default(),
-            settings: Settings::draw(id, &mut rng),
+            settings: Settings::random(id, &mut rng),
             rng,
             replica: None,
             store: None,
@@ -127,16 +127,16 @@ impl Node {
             slow: Temporary::default(),
             hung_until: 0,
             full_until: 0,
-            rotted: false,
-            out: None,
+            is_damaged: false,
+            down_reason: None,
             damage: None,
             heal_after_ms: None,
             heals_on_start: false,
-            doubtful: None,
+            in_flight_batch: None,
             last_record: (0, 0),
             cut_at_start: None,
             old_disk: None,
-            rots: None,
+            pending_damage: None,
             starts_at: 0,
             state: [0; 5],
         }
@@ -152,13 +152,13 @@ impl Node {
 
     /// Returns the time until its next tick.
     pub(in crate::sim) fn tick_ms(&self, now: u64) -> u64 {
-        let every = self.starved.at(now).unwrap_or(self.settings.tick_ms);
+        let every = self.starved.value_at(now).unwrap_or(self.settings.tick_ms);
         every.max(self.paused_until.saturating_sub(now).min(SLEEP_MS))
     }
 
     /// Records that the node has healed, so its disk may be damaged again.
-    pub(in crate::sim) fn healed(&mut self) {
-        self.rotted = false;
+    pub(in crate::sim) fn mark_healed(&mut self) {
+        self.is_damaged = false;
         // An operator may or may not delete the files that were set aside.
         if self.rng.bool() {
             for (name, _) in self.disk.files() {
@@ -171,13 +171,13 @@ impl Node {
 
     /// Picks the duration of a sync.
     pub(in crate::sim) fn sync_ms(&mut self, now: u64) -> u64 {
-        let max = self.slow.at(now).unwrap_or(self.settings.sync_ms_max);
-        let done = now + self.throttled.at(now).unwrap_or(0) + self.rng.u64(1..=max.max(1));
+        let max = self.slow.value_at(now).unwrap_or(self.settings.sync_ms_max);
+        let done = now + self.throttled.value_at(now).unwrap_or(0) + self.rng.u64(1..=max.max(1));
         done.max(self.hung_until) - now
     }
 
     /// Queues an input. Messages and requests are dropped if the queue is full.
-    pub(super) fn wait(&mut self, input: Input<Asker>) {
+    pub(super) fn enqueue(&mut self, input: Input<Requester>) {
         let droppable = matches!(input, Input::Peer { .. } | Input::Request { .. });
         if !droppable || self.waiting.len() < WAITING_MAX {
             self.waiting.push(input);
@@ -185,14 +185,14 @@ impl Node {
     }
 
     /// Decides whether an input waits for the next tick.
-    pub(super) fn gathers(&mut self, now: u64) -> bool {
+    pub(super) fn should_batch(&mut self, now: u64) -> bool {
         let percent = self.settings.batched_percent;
-        self.starved.at(now).is_some() || percent > 0 && self.rng.u32(0..100) < percent
+        self.starved.value_at(now).is_some() || percent > 0 && self.rng.u32(0..100) < percent
     }
 
     /// Damages durable data. The last log record is spared, because damage there could look like a
     /// torn write. Returns a description, or `None` if there was nothing to damage.
-    pub(in crate::sim) fn rot(&mut self, seed: u64) -> Option<String> {
+    pub(in crate::sim) fn corrupt_disk(&mut self, seed: u64) -> Option<String> {
         let mut rng = Rng::with_seed(seed);
         let (segment, end) = self.last_record;
         let newest = segment_name(segment);

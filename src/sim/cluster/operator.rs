@@ -14,10 +14,10 @@ use crate::replica::input::Input;
 use crate::sim::actors::Actor;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::Durable;
-use crate::sim::event::{Asker, Caller, EventKind};
+use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::faults::{Nodes, OperatorTask};
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, place};
+use crate::sim::world::{World, node_index};
 use crate::storage::identity::{self, Mark, UNNAMED};
 use crate::types::{Level, NodeId};
 use crate::wire::members::{Applicant, MemberChange};
@@ -31,7 +31,7 @@ const CHECK_INTERVAL_MS_MAX: u64 = 100;
 
 /// Reasons why a machine does not start.
 const SPARE: &str = "it is a spare host";
-const APPLIES: &str = "it is waiting to join";
+const JOINING: &str = "it is waiting to join";
 const LOST: &str = "its disk is lost";
 
 /// Pending membership requests, which are retried until they succeed or the round ends.
@@ -45,17 +45,17 @@ pub(in crate::sim) struct Operator {
 impl World {
     /// Returns whether this world has membership changes.
     pub(in crate::sim) fn has_operator(&self) -> bool {
-        self.founders < self.plan.nodes
+        self.initial_nodes < self.plan.nodes
     }
 
     /// Turns the spare machines off, and starts the operator.
     pub(in crate::sim) fn begin_with_spares(&mut self) {
-        let founders = self.founders;
+        let founders = self.initial_nodes;
         for node in self.nodes.iter_mut().filter(|node| node.id.0 > founders) {
-            (node.name, node.out) = (UNNAMED, Some(SPARE.into()));
+            (node.name, node.down_reason) = (UNNAMED, Some(SPARE.into()));
         }
         if self.has_operator() {
-            self.later(1, EventKind::Operator);
+            self.schedule_after(1, EventKind::Operator);
         }
     }
 
@@ -63,30 +63,35 @@ impl World {
     pub(in crate::sim) fn start_membership_change(&mut self, task: OperatorTask, rng: &mut Rng) {
         let known = self.oracle.members().clone();
         let members: Vec<Member<'_>> = known.members().collect();
-        let is_out =
-            |member: &&Member<'_>| self.machine_of(**member).is_some_and(|node| node.out.is_some());
+        let is_out = |member: &&Member<'_>| {
+            self.machine_of(**member).is_some_and(|node| node.down_reason.is_some())
+        };
         let first = members.iter().find(is_out).filter(|_| rng.bool());
         let Some(member) = first.or(rng.choice(&members)).copied() else { return };
         let Some(machine) = self.machine_of(member).map(|node| node.id) else { return };
-        let has_spare = self.spare().is_some();
+        let has_spare = self.find_spare().is_some();
         match task {
-            OperatorTask::Add => self.apply_for(None, rng.u32(0..5) == 0),
-            OperatorTask::Remove if self.can_spare(None, Some(member.id)) => {
+            OperatorTask::Add => self.request_join(None, rng.u32(0..5) == 0),
+            OperatorTask::Remove if self.can_lose_member(None, Some(member.id)) => {
                 self.operator.leaving.insert(member.id);
             }
-            OperatorTask::ReplaceLost if has_spare && self.can_spare(Some(member.id), None) => {
+            OperatorTask::ReplaceLost
+                if has_spare && self.can_lose_member(Some(member.id), None) =>
+            {
                 self.switch_off(machine, LOST);
-                self.apply_for(Some(member.id), false);
+                self.request_join(Some(member.id), false);
             }
-            OperatorTask::ReplaceRunning if has_spare && self.can_spare(Some(member.id), None) => {
-                let it = Nodes(1 << place(machine));
-                self.network.cut(self.now, it, Nodes(!it.0), true, 0, rng.u64(3_000..5_000));
-                self.apply_for(Some(member.id), false);
+            OperatorTask::ReplaceRunning
+                if has_spare && self.can_lose_member(Some(member.id), None) =>
+            {
+                let it = Nodes(1 << node_index(machine));
+                self.network.partition(self.now, it, Nodes(!it.0), true, 0, rng.u64(3_000..5_000));
+                self.request_join(Some(member.id), false);
             }
             OperatorTask::BringBack => {
-                let is_lost = |node: &&mut Node| node.out.as_deref() == Some(LOST);
+                let is_lost = |node: &&mut Node| node.down_reason.as_deref() == Some(LOST);
                 let Some(node) = self.nodes.iter_mut().find(is_lost) else { return };
-                node.out = None;
+                node.down_reason = None;
                 let id = node.id;
                 self.start_at(id, self.now + 1);
             }
@@ -108,10 +113,17 @@ impl World {
 
     /// Returns whether the cluster survives if one more member loses its data or leaves. The
     /// cluster must survive regardless of the order in which pending changes complete.
-    pub(in crate::sim) fn can_spare(&self, loses: Option<NodeId>, leaves: Option<NodeId>) -> bool {
+    pub(in crate::sim) fn can_lose_member(
+        &self,
+        loses: Option<NodeId>,
+        leaves: Option<NodeId>,
+    ) -> bool {
         let is_whole = |node: &Node| {
-            let heals = self.durable.get(place(node.id)).is_some_and(|disk| disk.healing);
-            !(heals || node.rotted || node.rots.is_some() || node.out.is_some())
+            let heals = self.durable.get(node_index(node.id)).is_some_and(|disk| disk.healing);
+            !(heals
+                || node.is_damaged
+                || node.pending_damage.is_some()
+                || node.down_reason.is_some())
         };
         let is_hurt = |member: &Member<'_>| {
             Some(member.id) == loses
@@ -127,15 +139,15 @@ impl World {
 
     /// Stops a machine and keeps it from starting.
     fn switch_off(&mut self, id: NodeId, why: &str) {
-        self.end_for_disk(id);
+        self.stop_for_disk_change(id);
         if let Some(node) = self.node(id) {
-            node.out.get_or_insert_with(|| why.into());
+            node.down_reason.get_or_insert_with(|| why.into());
         }
     }
 
     /// Stops a node that has learned of its removal.
     pub(super) fn retire(&mut self, id: NodeId) -> Result<(), Violation> {
-        if self.nodes.get(place(id)).is_some_and(|node| self.is_member(node)) {
+        if self.nodes.get(node_index(id)).is_some_and(|node| self.is_member(node)) {
             return Err(format!(
                 "node {id} was told that it had been removed; expected it to stay, because it is \
                  a member"
@@ -147,20 +159,20 @@ impl World {
     }
 
     /// Finds a machine that is neither a member nor joining. Prefers machines without an old disk.
-    fn spare(&self) -> Option<NodeId> {
+    fn find_spare(&self) -> Option<NodeId> {
         let is_free = |node: &&Node| {
             !self.is_member(node) && !self.operator.applicants.contains_key(&node.id)
         };
         let free = self.nodes.iter().filter(is_free);
-        free.min_by_key(|node| node.out.as_deref() != Some(SPARE)).map(|node| node.id)
+        free.min_by_key(|node| node.down_reason.as_deref() != Some(SPARE)).map(|node| node.id)
     }
 
     /// Wipes a spare machine and makes it request to join.
-    fn apply_for(&mut self, replaces: Option<NodeId>, observer: bool) {
-        let Some(id) = self.spare() else { return };
-        self.switch_off(id, APPLIES);
+    fn request_join(&mut self, replaces: Option<NodeId>, observer: bool) {
+        let Some(id) = self.find_spare() else { return };
+        self.switch_off(id, JOINING);
         let (Some(node), Some(durable)) =
-            (self.nodes.get_mut(place(id)), self.durable.get_mut(place(id)))
+            (self.nodes.get_mut(node_index(id)), self.durable.get_mut(node_index(id)))
         else {
             return;
         };
@@ -169,7 +181,7 @@ impl World {
             name: UNNAMED,
             has_joined: true,
             life: node.life,
-            out: Some(APPLIES.into()),
+            down_reason: Some(JOINING.into()),
             ..blank
         };
         *durable = Durable::default();
@@ -177,9 +189,9 @@ impl World {
         node.dir = made.dir;
         if replaces.is_some() {
             identity::mark(&node.disk, made, Mark::Healing).expect("a new disk works");
-            durable.begin_anew();
+            durable.reset();
         }
-        self.oracle.restarted_as_healing(id);
+        self.oracle.on_healing_restart(id);
         let (addr, level_max, replace) = (format!("sim:{id}"), Level::NEWEST, replaces.is_some());
         let applicant =
             Applicant { id: replaces, dir: made.dir, addr, level_max, observer, replace };
@@ -187,33 +199,34 @@ impl World {
     }
 
     /// Starts machines whose membership is committed. In a healed world, stops non-members.
-    pub(in crate::sim) fn follow_members(&mut self) {
+    pub(in crate::sim) fn start_joined_members(&mut self) {
         if !self.has_operator() {
             return;
         }
         let known = self.oracle.members().clone();
         self.operator.leaving.retain(|id| known.member(*id).is_some());
         for id in (1..=self.plan.nodes).map(NodeId) {
-            let Some(node) = self.nodes.get_mut(place(id)) else { continue };
+            let Some(node) = self.nodes.get_mut(node_index(id)) else { continue };
             if let Some(member) = known.members().find(|member| member.dir == Some(node.dir))
                 && let Some(applicant) = self.operator.applicants.remove(&id)
             {
-                (node.name, node.out) = (member.id, None);
+                (node.name, node.down_reason) = (member.id, None);
                 self.report.replaced += u64::from(applicant.replace);
                 self.start_at(id, self.now + 1);
             }
-            let is_left_over = |node: &Node| node.out.is_none() && !self.is_member(node);
-            if self.healed_at.is_some() && self.nodes.get(place(id)).is_some_and(is_left_over) {
+            let is_left_over = |node: &Node| node.down_reason.is_none() && !self.is_member(node);
+            if self.healed_at.is_some() && self.nodes.get(node_index(id)).is_some_and(is_left_over)
+            {
                 self.switch_off(id, SPARE);
             }
         }
     }
 
     /// Sends all pending requests to any node that considers itself the leader.
-    pub(in crate::sim) fn operate(&mut self) -> Result<(), Violation> {
+    pub(in crate::sim) fn run_operator(&mut self) -> Result<(), Violation> {
         let after = self.rng.u64(1..CHECK_INTERVAL_MS_MAX);
-        self.later(after, EventKind::Operator);
-        self.follow_members();
+        self.schedule_after(after, EventKind::Operator);
+        self.start_joined_members();
         self.dial_routes()?;
         let Operator { applicants, leaving } = &self.operator;
         let removals = leaving.iter().copied().map(MemberChange::Remove);
@@ -229,13 +242,13 @@ impl World {
                 && node.view.as_ref().is_some_and(|view| view.leads)
         };
         for id in (1..=self.plan.nodes).map(NodeId) {
-            let Some(node) = self.nodes.get_mut(place(id)).filter(leads) else { continue };
+            let Some(node) = self.nodes.get_mut(node_index(id)).filter(leads) else { continue };
             self.rng.shuffle(&mut changes);
             for request in changes.iter().cloned().map(Request::ChangeMembers) {
-                let waiter = Asker { caller: Caller::Actor(Actor::Operator), corr: 0 };
-                node.wait(Input::Request { request, waiter, arrived: node.ticks(now) });
+                let waiter = Requester { caller: Caller::Actor(Actor::Operator), corr: 0 };
+                node.enqueue(Input::Request { request, waiter, arrived: node.ticks(now) });
             }
-            self.turns(id)?;
+            self.run_turns(id)?;
         }
         Ok(())
     }

@@ -36,7 +36,7 @@ const RUN_MS: u64 = 2_000;
 const SAVED_MAX: usize = 3;
 
 /// Maximum interval between copies in the original world.
-const SAVE_EVERY_MS_MAX: u64 = 40_000;
+const SAVE_INTERVAL_MS_MAX: u64 = 40_000;
 
 /// Jobs compared per page.
 const PAGE: usize = 1000;
@@ -65,7 +65,7 @@ impl Restores {
     pub(in crate::sim) fn new(world: &World) -> Self {
         let mut rng = Rng::with_seed(mix(0x7265_7374_6f72_6573, world.plan.seed));
         let save_at = if world.plan.groups.disk {
-            world.now + rng.u64(..SAVE_EVERY_MS_MAX / 4)
+            world.now + rng.u64(..SAVE_INTERVAL_MS_MAX / 4)
         } else {
             u64::MAX
         };
@@ -73,12 +73,12 @@ impl Restores {
     }
 
     /// Saves a node's data when the next copy is due.
-    pub(in crate::sim) fn watch(&mut self, world: &World) {
+    pub(in crate::sim) fn save_if_due(&mut self, world: &World) {
         if world.now < self.save_at {
             return;
         }
         let Some(saved) = self.save(world) else { return };
-        self.save_at = world.now + self.rng.u64(..SAVE_EVERY_MS_MAX);
+        self.save_at = world.now + self.rng.u64(..SAVE_INTERVAL_MS_MAX);
         if self.saved.len() == SAVED_MAX {
             self.saved.swap_remove(self.rng.usize(..SAVED_MAX));
         }
@@ -86,7 +86,7 @@ impl Restores {
     }
 
     fn save(&mut self, world: &World) -> Option<Saved> {
-        let node = self.rng.choice(&world.nodes).filter(|node| !node.rotted)?;
+        let node = self.rng.choice(&world.nodes).filter(|node| !node.is_damaged)?;
         let (replica, view) = (node.replica.as_ref()?, node.view.as_ref()?);
         if view.configuration.cluster.is_unknown() {
             return None;
@@ -105,7 +105,7 @@ impl Restores {
     }
 
     /// Runs the restored clusters after a world has ended.
-    pub(in crate::sim) fn follow(&mut self, ended: &mut World) -> Result<(), Violation> {
+    pub(in crate::sim) fn run_restored(&mut self, ended: &mut World) -> Result<(), Violation> {
         let (mut now, mut highest) = (ended.now, highest_fence(ended));
         for _ in 0..RESTORES {
             let Some(saved) = self.rng.choice(&self.saved).cloned() else { break };
@@ -116,7 +116,7 @@ impl Restores {
             self.run(&mut world, &saved.applied, highest)
                 .map_err(|why| format!("after a {what}, {why}"))?;
             (now, highest) = (world.now, highest.max(highest_fence(&world)));
-            ended.note(world.report.trace);
+            ended.mix_into_trace(world.report.trace);
             ended.report.restores += 1;
         }
         Ok(())
@@ -154,7 +154,7 @@ impl Restores {
         let node = world.nodes.first_mut().ok_or("no node")?;
         // The operator has checked the clock, from which the fences of later restores derive.
         (node.disk, node.wall_ahead_ms) = (disk, 0);
-        world.durable.first_mut().ok_or("no disk")?.take(&new_cluster::first_batch(&meta));
+        world.durable.first_mut().ok_or("no disk")?.record_batch(&new_cluster::first_batch(&meta));
         world.queue = Queue::default();
         world.start_at(NODE, world.now);
         world.begin_round();
@@ -165,7 +165,7 @@ impl Restores {
         let end = world.now + RUN_MS;
         self.save_at = world.now + self.rng.u64(..RUN_MS);
         while world.now < end && world.step()? {
-            self.watch(world);
+            self.save_if_due(world);
             let workers = machines(world).flat_map(Machine::workers);
             let lowest =
                 workers.filter_map(|it| it.running.get_min()).map(|(fence, _)| *fence).min();

@@ -13,7 +13,7 @@ use crate::sim::cluster::uplinks::Connection;
 use crate::sim::event::{EventKind, Step};
 use crate::sim::settings::SCALED_WINDOW_BYTES;
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, place};
+use crate::sim::world::{World, node_index};
 use crate::storage::snapshot::{SnapshotError, SnapshotFile};
 use crate::types::{Index, NodeId};
 
@@ -42,13 +42,13 @@ struct Transfer {
 #[derive(Debug)]
 pub(in crate::sim) struct Transfers {
     rng: Rng,
-    under_way: BTreeMap<(NodeId, NodeId), Transfer>,
+    in_progress: BTreeMap<(NodeId, NodeId), Transfer>,
     tokens: u64,
 }
 
 impl Transfers {
     pub(in crate::sim) fn new(rng: Rng) -> Self {
-        Self { rng, under_way: BTreeMap::new(), tokens: 0 }
+        Self { rng, in_progress: BTreeMap::new(), tokens: 0 }
     }
 }
 
@@ -64,11 +64,15 @@ enum End {
 impl World {
     /// Starts sending the newest snapshot, silently replacing any transfer between the two nodes.
     pub(super) fn begin_transfer(&mut self, from: NodeId, send: SendSnapshot) {
-        self.transfers.under_way.retain(|(sender, _), it| (*sender, it.send.to) != (from, send.to));
-        let Some(to) = self.reached(from, send.to) else {
+        self.transfers
+            .in_progress
+            .retain(|(sender, _), it| (*sender, it.send.to) != (from, send.to));
+        let Some(to) = self.route_to(from, send.to) else {
             let life = self.life(from);
-            return self
-                .later(1, EventKind::SnapshotEnded { from, life, to: send.to, outcome: None });
+            return self.schedule_after(
+                1,
+                EventKind::SnapshotEnded { from, life, to: send.to, outcome: None },
+            );
         };
         let lives = (self.life(from), self.life(to));
         let transfers = &mut self.transfers;
@@ -80,27 +84,27 @@ impl World {
         };
         let transfer =
             Transfer { token, send, lives, attempt: 1, chunk_bytes, file: None, offset: None };
-        transfers.under_way.insert((from, to), transfer);
+        transfers.in_progress.insert((from, to), transfer);
         let after = transfers.rng.u64(1..20);
-        self.later(after, EventKind::Bulk { from, to, token, step: Step::Connect });
+        self.schedule_after(after, EventKind::Bulk { from, to, token, step: Step::Connect });
     }
 
     /// Aborts a transfer and notifies its sender.
     pub(super) fn abort_transfer(&mut self, from: NodeId, to: NodeId) {
         let is_it =
             |(sender, _): &(NodeId, NodeId), it: &mut Transfer| (*sender, it.send.to) == (from, to);
-        if self.transfers.under_way.extract_if(.., is_it).count() > 0 {
+        if self.transfers.in_progress.extract_if(.., is_it).count() > 0 {
             let life = self.life(from);
-            self.later(1, EventKind::SnapshotEnded { from, life, to, outcome: None });
+            self.schedule_after(1, EventKind::SnapshotEnded { from, life, to, outcome: None });
         }
     }
 
     fn life(&self, id: NodeId) -> u64 {
-        self.nodes.get(place(id)).map_or(0, |node| node.life)
+        self.nodes.get(node_index(id)).map_or(0, |node| node.life)
     }
 
     /// Runs the next step of a transfer.
-    pub(in crate::sim) fn bulk(
+    pub(in crate::sim) fn step_transfer(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -108,13 +112,13 @@ impl World {
         step: Step,
     ) -> Result<(), Violation> {
         let lives = (self.life(from), self.life(to));
-        let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) else { return Ok(()) };
+        let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return Ok(()) };
         if transfer.token != token {
             return Ok(());
         }
         if transfer.lives.0 != lives.0 {
             // The sender has restarted, and no longer knows the transfer.
-            self.transfers.under_way.remove(&(from, to));
+            self.transfers.in_progress.remove(&(from, to));
             return Ok(());
         }
         let met_anew = step == Step::Connect;
@@ -124,33 +128,33 @@ impl World {
         }
         let (now, addressee) = (self.now, transfer.send.to);
         let reaches = self.may_link(from, to)
-            && self.reached(from, addressee) == Some(to)
-            && self.network.reaches(now, from, to)
-            && self.network.reaches(now, to, from);
+            && self.route_to(from, addressee) == Some(to)
+            && self.network.can_reach(now, from, to)
+            && self.network.can_reach(now, to, from);
         let there = self.replica(to).is_some();
         if !reaches || !there || !met_anew && !same_peer {
             self.end_step(from, to, End::Broken);
             return Ok(());
         }
-        let asleep = self.nodes.get(place(to)).map_or(0, |node| node.paused_until);
+        let asleep = self.nodes.get(node_index(to)).map_or(0, |node| node.paused_until);
         if asleep > now {
-            self.queue.at(asleep, EventKind::Bulk { from, to, token, step });
+            self.queue.schedule(asleep, EventKind::Bulk { from, to, token, step });
             return Ok(());
         }
         match step {
-            Step::Connect => self.offer(from, to, token),
+            Step::Connect => self.offer_snapshot(from, to, token),
             Step::NoVerdict => {
-                let decided = self.transfers.under_way.get(&(from, to));
+                let decided = self.transfers.in_progress.get(&(from, to));
                 if decided.is_some_and(|transfer| transfer.offset.is_none()) {
                     self.end_step(from, to, End::Final);
                 }
                 Ok(())
             }
-            Step::Chunk => self.chunk(from, to, token),
-            Step::Finish => self.finish(from, to, token),
+            Step::Chunk => self.transfer_chunk(from, to, token),
+            Step::Finish => self.finish_transfer(from, to, token),
             Step::Done => {
                 let file =
-                    self.transfers.under_way.get(&(from, to)).and_then(|it| it.file.as_ref());
+                    self.transfers.in_progress.get(&(from, to)).and_then(|it| it.file.as_ref());
                 let end = file.map_or(End::Final, |file| End::Delivered(file.meta.index));
                 self.end_step(from, to, end);
                 Ok(())
@@ -159,8 +163,8 @@ impl World {
     }
 
     /// Offers the newest snapshot.
-    fn offer(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
-        let Some(transfer) = self.transfers.under_way.get(&(from, to)) else { return Ok(()) };
+    fn offer_snapshot(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
+        let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return Ok(()) };
         let (term, index_min) = (transfer.send.term, transfer.send.index_min);
         let Some(node) = self.node(from) else { return Ok(()) };
         let dir = node.dir;
@@ -170,27 +174,31 @@ impl World {
             return Ok(());
         };
         let meta = file.meta.clone();
-        if let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) {
+        if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
             (transfer.file, transfer.offset) = (Some(file), None);
         }
-        self.later(VERDICT_MS, EventKind::Bulk { from, to, token, step: Step::NoVerdict });
-        self.turn(to, Input::SnapshotOffered { from: self.name(from), dir, term, meta })
+        self.schedule_after(VERDICT_MS, EventKind::Bulk { from, to, token, step: Step::NoVerdict });
+        self.deliver_input(
+            to,
+            Input::SnapshotOffered { from: self.node_id_of(from), dir, term, meta },
+        )
     }
 
     /// Handles the receiving replica's decision on an offer.
-    pub(in crate::sim) fn verdict(
+    pub(in crate::sim) fn on_offer_verdict(
         &mut self,
         sender: NodeId,
         to: NodeId,
         index: Index,
         offer: Offer,
     ) {
-        let mut ends = self.transfers.under_way.keys().copied();
-        let Some((from, _)) = ends.find(|(from, into)| *into == to && self.name(*from) == sender)
+        let mut ends = self.transfers.in_progress.keys().copied();
+        let Some((from, _)) =
+            ends.find(|(from, into)| *into == to && self.node_id_of(*from) == sender)
         else {
             return;
         };
-        let Some(transfer) = self.transfers.under_way.get(&(from, to)) else { return };
+        let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return };
         let Some(file) = transfer.file.clone().filter(|file| file.meta.index == index) else {
             return;
         };
@@ -206,7 +214,7 @@ impl World {
         // The newest offer wins, and any earlier transfer to this node stops.
         let others: Vec<NodeId> = self
             .transfers
-            .under_way
+            .in_progress
             .iter()
             .filter(|((other, into), it)| *into == to && *other != from && it.offset.is_some())
             .map(|((other, _), _)| *other)
@@ -217,12 +225,12 @@ impl World {
         let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return };
         match store.snapshots().begin(&file) {
             Ok(offset) if offset <= file.bytes => {
-                if let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) {
+                if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
                     transfer.offset = Some(offset);
                 }
-                let after = self.network.takes(self.now) * 2;
+                let after = self.network.random_latency_ms(self.now) * 2;
                 let step = if offset < file.bytes { Step::Chunk } else { Step::Finish };
-                self.later(after, EventKind::Bulk { from, to, token, step });
+                self.schedule_after(after, EventKind::Bulk { from, to, token, step });
             }
             Ok(_) => self.end_step(from, to, End::Final),
             Err(error) if error.is_out_of_space() => self.end_step(from, to, End::Final),
@@ -234,18 +242,18 @@ impl World {
     }
 
     /// Sends and receives one chunk.
-    fn chunk(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
-        let Some(transfer) = self.transfers.under_way.get(&(from, to)) else { return Ok(()) };
+    fn transfer_chunk(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
+        let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return Ok(()) };
         let (Some(file), Some(offset)) = (transfer.file.clone(), transfer.offset) else {
             return Ok(());
         };
         let chunk_bytes = transfer.chunk_bytes;
-        let strays = self.network.strays(self.now);
+        let strays = self.network.should_disrupt_chunk(self.now);
         if strays && self.network.rng.bool() {
             self.end_step(from, to, End::Broken);
             return Ok(());
         }
-        let store = |id| self.nodes.get(place(id)).and_then(|node| node.store.as_ref());
+        let store = |id| self.nodes.get(node_index(id)).and_then(|node| node.store.as_ref());
         let (Some(sender), Some(receiver)) = (store(from), store(to)) else { return Ok(()) };
         let data = match sender.snapshots().read_chunk(file.id, offset, chunk_bytes) {
             Ok(Some(data)) if !data.is_empty() => data,
@@ -270,12 +278,14 @@ impl World {
                  only offset {offset}"
             )),
             Ok(next) => {
-                if let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) {
+                if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
                     transfer.offset = Some(next);
                 }
                 let step = if next < file.bytes { Step::Chunk } else { Step::Finish };
-                let (link, after) =
-                    (Connection { from, to, is_bulk: true }, self.network.takes(self.now));
+                let (link, after) = (
+                    Connection { from, to, is_bulk: true },
+                    self.network.random_latency_ms(self.now),
+                );
                 let arrival = EventKind::Bulk { from, to, token, step };
                 self.transmit(link, (offset, data.len() as u64), after, arrival);
                 Ok(())
@@ -301,8 +311,8 @@ impl World {
     }
 
     /// Verifies and installs the file after the last chunk.
-    fn finish(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
-        let Some(transfer) = self.transfers.under_way.get(&(from, to)) else { return Ok(()) };
+    fn finish_transfer(&mut self, from: NodeId, to: NodeId, token: u64) -> Result<(), Violation> {
+        let Some(transfer) = self.transfers.in_progress.get(&(from, to)) else { return Ok(()) };
         let Some(file) = transfer.file.clone() else { return Ok(()) };
         let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return Ok(()) };
         let (meta, machine) = match receive(store.snapshots(), file.id) {
@@ -317,21 +327,25 @@ impl World {
             }
         };
         self.report.installs += 1;
-        if let Some(durable) = self.durable.get_mut(place(to)) {
+        if let Some(durable) = self.durable.get_mut(node_index(to)) {
             durable.snapshot = durable.snapshot.max(meta.index);
         }
         // The final message may be lost. The sender then offers a snapshot that the receiver
         // already has.
-        let step = if self.network.strays(self.now) { Step::Connect } else { Step::Done };
-        let after = self.network.takes(self.now);
-        self.later(after, EventKind::Bulk { from, to, token, step });
+        let step =
+            if self.network.should_disrupt_chunk(self.now) { Step::Connect } else { Step::Done };
+        let after = self.network.random_latency_ms(self.now);
+        self.schedule_after(after, EventKind::Bulk { from, to, token, step });
         let bytes = file.bytes;
-        self.turn(to, Input::SnapshotReceived { from: self.name(from), meta, bytes, machine })
+        self.deliver_input(
+            to,
+            Input::SnapshotReceived { from: self.node_id_of(from), meta, bytes, machine },
+        )
     }
 
     /// Retries a transfer, or reports its outcome to the sender.
     fn end_step(&mut self, from: NodeId, to: NodeId, end: End) {
-        let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) else { return };
+        let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return };
         let (token, life, addressee) = (transfer.token, transfer.lives.0, transfer.send.to);
         let outcome = match end {
             End::Broken if transfer.attempt < ATTEMPTS_MAX => {
@@ -341,28 +355,28 @@ impl World {
                 let token = self.transfers.tokens;
                 (transfer.token, transfer.offset) = (token, None);
                 let step = Step::Connect;
-                self.later(ATTEMPT_PAUSE_MS, EventKind::Bulk { from, to, token, step });
+                self.schedule_after(ATTEMPT_PAUSE_MS, EventKind::Bulk { from, to, token, step });
                 return;
             }
             End::Broken | End::Final => None,
             End::Delivered(index) => Some(index),
         };
-        self.transfers.under_way.remove(&(from, to));
-        self.note(token);
-        self.later(1, EventKind::SnapshotEnded { from, life, to: addressee, outcome });
+        self.transfers.in_progress.remove(&(from, to));
+        self.mix_into_trace(token);
+        self.schedule_after(1, EventKind::SnapshotEnded { from, life, to: addressee, outcome });
     }
 
     /// Delivers a transfer's outcome to its sender.
-    pub(in crate::sim) fn snapshot_ended(
+    pub(in crate::sim) fn report_transfer_outcome(
         &mut self,
         from: NodeId,
         life: u64,
         to: NodeId,
         outcome: Option<Index>,
     ) -> Result<(), Violation> {
-        if self.alive(from, life).is_none() {
+        if self.node_if_alive(from, life).is_none() {
             return Ok(());
         }
-        self.turn(from, Input::SnapshotSent { to, outcome: outcome.ok_or(SendError) })
+        self.deliver_input(from, Input::SnapshotSent { to, outcome: outcome.ok_or(SendError) })
     }
 }

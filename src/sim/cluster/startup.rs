@@ -1,13 +1,13 @@
 //! Starts simulated nodes from their disks, normally or with healing.
 
-use crate::node::membership::{boot, first_view};
+use crate::node::membership::{boot_state, initial_view};
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
-use crate::sim::cluster::storage::{Opened, Refused, Store};
-use crate::sim::event::{Asker, EventKind};
+use crate::sim::cluster::storage::{Opened, StartError, Store};
+use crate::sim::event::{EventKind, Requester};
 use crate::sim::settings::{SCALED_WINDOW_BYTES, Settings};
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, place};
+use crate::sim::world::{World, node_index};
 use crate::storage::threads::Recovered;
 use crate::types::{Index, NodeId, Ticks};
 
@@ -17,43 +17,48 @@ const HEALING_CALLS: u64 = 25;
 
 impl World {
     /// Starts a node, unless the start event is stale.
-    pub(in crate::sim) fn start(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(in crate::sim) fn start_node(&mut self, id: NodeId) -> Result<(), Violation> {
         let now = self.now;
         let hurts = self.healed_at.is_none();
-        let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
-        if node.replica.is_some() || node.out.is_some() || node.starts_at != now {
+        let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
+        if node.replica.is_some() || node.down_reason.is_some() || node.starts_at != now {
             return Ok(());
         }
-        if let Some(rot) = node.rots.take() {
-            node.rotted |= node.rot(rot.seed).is_some();
+        if let Some(rot) = node.pending_damage.take() {
+            node.is_damaged |= node.corrupt_disk(rot.seed).is_some();
             node.heal_after_ms = rot.heal_after_ms;
             node.heals_on_start |= rot.heal_after_ms == Some(0);
         }
         let heals = std::mem::take(&mut node.heals_on_start);
-        if heals && node.rotted && hurts && node.rng.u32(0..3) == 0 {
+        if heals && node.is_damaged && hurts && node.rng.u32(0..3) == 0 {
             node.cut_at_start = Some(node.rng.u64(0..HEALING_CALLS));
         }
         if let Some(calls) = node.cut_at_start.take() {
             node.disk.cut_after(calls);
         }
         node.disk.set_full(now < node.full_until);
-        node.settings = Settings::draw(node.name, &mut node.rng);
+        node.settings = Settings::random(node.name, &mut node.rng);
         if self.is_scaled {
             node.settings = node.settings.clone().scaled();
         }
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
             Ok(opened) => self.start_from(id, opened),
-            Err(refused) => self.refused(id, heals, refused),
+            Err(refused) => self.on_start_failed(id, heals, refused),
         }
     }
 
     /// Handles a failed start.
-    fn refused(&mut self, id: NodeId, heals: bool, refused: Refused) -> Result<(), Violation> {
+    fn on_start_failed(
+        &mut self,
+        id: NodeId,
+        heals: bool,
+        refused: StartError,
+    ) -> Result<(), Violation> {
         let now = self.now;
         let hurts = self.healed_at.is_none();
-        let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
         match refused {
-            Refused::Failed(_) => {
+            StartError::Failed(_) => {
                 // The node's power failed, or its disk is full.
                 let torn = node.rng.bool();
                 node.disk.cut(&mut node.rng, torn);
@@ -63,7 +68,7 @@ impl World {
                 self.start_at(id, now + after);
                 Ok(())
             }
-            Refused::Damaged(why) if node.rotted && !heals => {
+            StartError::Damaged(why) if node.is_damaged && !heals => {
                 self.report.damaged += u64::from(node.damage.replace(why).is_none());
                 if let Some(after_ms) = if hurts { node.heal_after_ms } else { Some(0) } {
                     node.heals_on_start = true;
@@ -71,12 +76,12 @@ impl World {
                 }
                 Ok(())
             }
-            Refused::Lost(why) if node.rotted => {
+            StartError::Lost(why) if node.is_damaged => {
                 self.report.damaged += 1;
-                node.out = Some(why);
+                node.down_reason = Some(why);
                 Ok(())
             }
-            Refused::Damaged(why) | Refused::Lost(why) => Err(match node.rotted {
+            StartError::Damaged(why) | StartError::Lost(why) => Err(match node.is_damaged {
                 true => format!(
                     "node {id} did not start although it was told to heal; expected it to start: \
                      {why}"
@@ -92,17 +97,17 @@ impl World {
     /// Starts a new run of a node from its recovered state.
     fn start_from(&mut self, id: NodeId, opened: Opened) -> Result<(), Violation> {
         let now = self.now;
-        self.choose_program(id);
+        self.upgrade_if_needed(id);
         let peers = self.peers();
         let Opened { store, recovered, snapshot, machine } = opened;
         let reach = snapshot.as_ref().map_or(Index(0), |meta| meta.index);
-        self.found(id, &recovered, reach)?;
+        self.check_recovered(id, &recovered, reach)?;
         let heals = recovered.healing;
-        let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
+        let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
         node.disk.mend();
         node.dir = recovered.dir;
-        let boot = boot(if node.has_joined { &[] } else { &peers }, recovered, snapshot)?;
-        node.view = Some(first_view(node.name, &boot));
+        let boot = boot_state(if node.has_joined { &[] } else { &peers }, recovered, snapshot)?;
+        node.view = Some(initial_view(node.name, &boot));
         let config = Config {
             raft: node.settings.raft.clone(),
             dir: node.dir,
@@ -116,14 +121,14 @@ impl World {
         node.life += 1;
         node.links.clear();
         if node.old_disk.is_none() {
-            self.oracle.has_disk(id, node.name, node.dir);
+            self.oracle.record_disk(id, node.name, node.dir);
         }
         node.started = now;
         node.paused_until = 0;
         node.store = Some(store);
         let turn = Turn { now: Ticks(0), wall: node.wall(now) };
         let mut replica = Replica::new(config, boot, machine, turn);
-        replica.identify_callers(Asker::credential);
+        replica.identify_callers(Requester::credential);
         replica.set_segment_bytes(node.settings.storage.segment_bytes);
         // In other worlds, the random limit on uncommitted bytes stays within reach.
         if self.is_scaled || node.life % 2 == 0 {
@@ -135,45 +140,50 @@ impl World {
         if heals && node.rng.u32(0..3) == 0 {
             let magnitude = node.rng.u32(0..11);
             let after = node.rng.u64(1..2 << magnitude);
-            self.later(after, EventKind::Relapse { node: id, life });
+            self.schedule_after(after, EventKind::Relapse { node: id, life });
         }
         self.report.starts += 1;
-        self.oracle.restarted(id);
-        self.questions.restarted(id);
+        self.oracle.on_restart(id);
+        self.healing_requests.on_restart(id);
         if let Some(access) = &mut self.access {
-            access.restarted(id);
+            access.on_restart(id);
         }
         self.actors.started(id, now);
         self.wake_actors();
-        self.later(1, EventKind::Tick { node: id, life });
-        self.call_others(id, life);
+        self.schedule_after(1, EventKind::Tick { node: id, life });
+        self.dial_peers(id, life);
         Ok(())
     }
 
     /// Checks the recovered state against what was durable.
-    fn found(&mut self, id: NodeId, found: &Recovered, reach: Index) -> Result<(), Violation> {
+    fn check_recovered(
+        &mut self,
+        id: NodeId,
+        found: &Recovered,
+        reach: Index,
+    ) -> Result<(), Violation> {
         let committed = self.oracle.commit_index();
-        let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
-        let Some(durable) = self.durable.get_mut(place(id)) else { return Ok(()) };
-        if found.healing && !durable.healing && node.rotted {
+        let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
+        let Some(durable) = self.durable.get_mut(node_index(id)) else { return Ok(()) };
+        if found.healing && !durable.healing && node.is_damaged {
             self.report.damaged += u64::from(node.damage.take().is_none());
-            node.doubtful = None;
-            durable.begin_anew();
-            self.oracle.restarted_as_healing(id);
+            node.in_flight_batch = None;
+            durable.reset();
+            self.oracle.on_healing_restart(id);
         }
-        if let Some(batch) = node.doubtful.take()
-            && !durable.is_found(found, reach)
+        if let Some(batch) = node.in_flight_batch.take()
+            && !durable.matches_recovered(found, reach)
         {
             // The batch reached the disk, but the completion event was lost.
-            durable.take_log(&batch);
+            durable.record_log(&batch);
             if batch.healed && !found.healing {
-                durable.take(&batch);
-                self.questions.healed(id, durable)?;
+                durable.record_batch(&batch);
+                self.healing_requests.check_healed(id, durable)?;
                 self.report.healed += 1;
-                node.healed();
+                node.mark_healed();
             }
         }
-        if !durable.is_found(found, reach) {
+        if !durable.matches_recovered(found, reach) {
             let mark = |heals| if heals { ", with the healing mark" } else { "" };
             return Err(format!(
                 "node {id} recovered {:?} and a log from {} to {}{}, with a snapshot at {reach}; \
@@ -194,6 +204,6 @@ impl World {
                 found.commit_index
             ));
         }
-        self.oracle.found(id, &found.tail)
+        self.oracle.check_recovered(id, &found.tail)
     }
 }

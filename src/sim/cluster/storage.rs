@@ -28,7 +28,7 @@ const SEAL_AFTER_MS: u64 = 200;
 
 /// Why a node did not start.
 #[derive(Debug)]
-pub(in crate::sim) enum Refused {
+pub(in crate::sim) enum StartError {
     /// An I/O error. A retry may succeed.
     Failed(String),
     /// The data is corrupt, and the node can heal.
@@ -80,7 +80,7 @@ impl Segments<SimFile> for Spare {
     }
 }
 
-impl From<OpenError> for Refused {
+impl From<OpenError> for StartError {
     fn from(error: OpenError) -> Self {
         let text = error.to_string();
         if matches!(error, OpenError::Io { .. }) {
@@ -101,7 +101,7 @@ impl Store {
         node: NodeId,
         options: &Options,
         heal: bool,
-    ) -> Result<Opened, Refused> {
+    ) -> Result<Opened, StartError> {
         let mut identity = if identity::is_known(disk, Path::new("sim"))? {
             identity::load(disk)?
         } else {
@@ -122,7 +122,7 @@ impl Store {
         let data = Path::new("sim");
         let (snapshot, machine) =
             load(&store.snapshots, recovered.first_index, data, &mut |_loaded| Ok(()))
-                .map_err(Refused::Damaged)?;
+                .map_err(StartError::Damaged)?;
         Ok(Opened { store, recovered, snapshot, machine })
     }
 
@@ -249,7 +249,7 @@ impl Store {
     }
 
     /// Stores the large payloads of new entries.
-    pub(super) fn keep(&self, payloads: &[InEntry]) {
+    pub(super) fn store_payloads(&self, payloads: &[InEntry]) {
         lock(&self.log.shared()).keep(payloads);
     }
 
@@ -270,7 +270,7 @@ impl Store {
     /// Simulates a crash during disk work. Each pending operation is skipped, interrupted or
     /// completed at random. The replica is not notified. Returns the batch that may be on disk, and
     /// the position of the last record.
-    pub(in crate::sim) fn die(mut self, rng: &mut Rng) -> (Option<Persist>, (u64, u64)) {
+    pub(in crate::sim) fn crash(mut self, rng: &mut Rng) -> (Option<Persist>, (u64, u64)) {
         let batch = self.batch.clone();
         let last_record = self.last_record;
         let mut cut_off = |disk: &SimDisk, calls: u64, work: &mut dyn FnMut()| {
@@ -328,33 +328,33 @@ pub(in crate::sim) struct Durable {
 
 impl Durable {
     /// Resets to the empty state of a healing node.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         let lost = std::mem::take(self);
         (self.healing, self.lost) = (true, Some(Box::new(Self { lost: None, ..lost })));
     }
 
     /// Replaces this disk with an empty one.
-    pub(in crate::sim) fn take_out(&mut self) {
+    pub(in crate::sim) fn swap_out(&mut self) {
         self.removed_disk = Some(Box::new(std::mem::take(self)));
     }
 
     /// Puts the previous disk back.
-    pub(in crate::sim) fn put_back(&mut self) {
+    pub(in crate::sim) fn swap_back(&mut self) {
         if let Some(old) = self.removed_disk.take() {
             *self = *old;
         }
     }
 
     /// Records a durable batch.
-    pub(in crate::sim) fn take(&mut self, batch: &Persist) {
-        self.take_log(batch);
+    pub(in crate::sim) fn record_batch(&mut self, batch: &Persist) {
+        self.record_log(batch);
         if batch.healed {
             (self.healing, self.lost) = (false, None);
         }
     }
 
     /// Records a batch without its healing mark. A later write stores the mark.
-    pub(super) fn take_log(&mut self, batch: &Persist) {
+    pub(super) fn record_log(&mut self, batch: &Persist) {
         if let Some(hard) = batch.hard_state {
             self.hard = hard;
         }
@@ -382,24 +382,24 @@ impl Durable {
     }
 
     /// Returns whether an entry is durable here, in the log or the snapshot.
-    pub(in crate::sim) fn holds(&self, index: Index, term: Term) -> bool {
+    pub(in crate::sim) fn has_entry(&self, index: Index, term: Term) -> bool {
         index <= self.base.max(self.snapshot) || self.term_at(index) == Some(term)
     }
 
     /// Returns whether this disk counts towards an entry's quorum. For a healing node, only its
     /// state before the damage counts.
-    pub(in crate::sim) fn counts(&self, index: Index, term: Term) -> bool {
+    pub(in crate::sim) fn counts_for_quorum(&self, index: Index, term: Term) -> bool {
         if let Some(old) = &self.removed_disk {
-            return old.counts(index, term);
+            return old.counts_for_quorum(index, term);
         }
         match &self.lost {
-            Some(lost) if self.healing => lost.holds(index, term),
-            Some(_) | None => !self.healing && self.holds(index, term),
+            Some(lost) if self.healing => lost.has_entry(index, term),
+            Some(_) | None => !self.healing && self.has_entry(index, term),
         }
     }
 
     /// Checks that recovery found exactly this state.
-    pub(super) fn is_found(&self, recovered: &Recovered, snapshot: Index) -> bool {
+    pub(super) fn matches_recovered(&self, recovered: &Recovered, snapshot: Index) -> bool {
         let term = |index: Index| {
             let run = recovered.runs.iter().rev().find(|(first, _)| *first <= index);
             run.map(|(_, term)| *term)

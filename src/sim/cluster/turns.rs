@@ -6,20 +6,20 @@ use crate::replica::capacity::disk::Cleanup;
 use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
-use crate::sim::checks::oracle::may_leave;
+use crate::sim::checks::oracle::check_claims_durable;
 use crate::sim::cluster::new_disks::check_stays_empty;
 use crate::sim::cluster::node::Node;
-use crate::sim::cluster::storage::{Refused, Store};
+use crate::sim::cluster::storage::{StartError, Store};
 use crate::sim::cluster::uplinks::Connection;
-use crate::sim::event::{Asker, EventKind};
+use crate::sim::event::{EventKind, Requester};
 use crate::sim::violation::Violation;
-use crate::sim::world::{World, mix, place};
+use crate::sim::world::{World, mix, node_index};
 use crate::types::{Index, Level, NodeId};
 use crate::wire::peer::PeerMessage;
 use crate::wire::peer::condition::Condition;
 
 /// One in this many messages is checked against the data that would survive a power cut.
-const SAMPLED_EVERY: u64 = 4096;
+const SAMPLE_ONE_IN: u64 = 4096;
 
 /// The pause between two attempts to write a batch to a full disk.
 const FULL_DISK_PAUSE_MS: u64 = 250;
@@ -27,7 +27,7 @@ const FULL_DISK_PAUSE_MS: u64 = 250;
 impl World {
     pub(in crate::sim) fn tick(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
         let now = self.now;
-        let Some(node) = self.alive(id, life) else { return Ok(()) };
+        let Some(node) = self.node_if_alive(id, life) else { return Ok(()) };
         let after = node.tick_ms(now);
         let sleeps = now < node.paused_until;
         let sealed = if sleeps {
@@ -35,7 +35,7 @@ impl World {
         } else {
             node.store.as_mut().map_or(Ok(()), |store| store.seal(now))
         };
-        self.later(after, EventKind::Tick { node: id, life });
+        self.schedule_after(after, EventKind::Tick { node: id, life });
         if let Err(why) = sealed {
             self.stop(id, &why);
             return Ok(());
@@ -47,7 +47,7 @@ impl World {
         if sleeps || is_idle {
             return Ok(());
         }
-        self.turns(id)?;
+        self.run_turns(id)?;
         let healing = self.replica(id).and_then(|replica| replica.raft().healing());
         if healing.is_some_and(|healing| healing.is_hopeless) {
             // A real node also stops here. Healing continues at the next start.
@@ -57,26 +57,26 @@ impl World {
     }
 
     /// Queues an input, and runs a turn unless the node is paused or batching.
-    pub(in crate::sim) fn turn(
+    pub(in crate::sim) fn deliver_input(
         &mut self,
         id: NodeId,
-        input: Input<Asker>,
+        input: Input<Requester>,
     ) -> Result<(), Violation> {
         let now = self.now;
         let Some(node) = self.node(id).filter(|node| node.replica.is_some()) else { return Ok(()) };
         // A paused node receives all queued inputs together when it wakes.
-        node.wait(input);
-        if now < node.paused_until || node.gathers(now) {
+        node.enqueue(input);
+        if now < node.paused_until || node.should_batch(now) {
             return Ok(());
         }
-        self.turns(id)
+        self.run_turns(id)
     }
 
     /// Runs a turn with all queued inputs, and more turns while the replica has work.
-    pub(super) fn turns(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(super) fn run_turns(&mut self, id: NodeId) -> Result<(), Violation> {
         self.record_arrivals(id);
         loop {
-            let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
+            let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
             let turn = Turn { now: node.ticks(self.now), wall: node.wall(self.now) };
             let life = node.life;
             let Some(replica) = &mut node.replica else { return Ok(()) };
@@ -111,7 +111,7 @@ impl World {
                     // A fault may have ended a worker since the workers' last step.
                     self.actors.pass_observations(&mut self.checks)?;
                     self.checks.after_turn(id, replica)?;
-                    self.expiries.follow(id, life, replica.machine(), self.now);
+                    self.expiries.record_detachments(id, life, replica.machine(), self.now);
                 }
                 for value in state.into_iter().chain(u64::try_from(digest)) {
                     self.report.trace = mix(self.report.trace, value);
@@ -122,12 +122,12 @@ impl World {
             }
             let again = output.again;
             self.check_level(id)?;
-            self.carry_out(id, life, output)?;
+            self.execute_output(id, life, output)?;
             if let Some(condition) = condition {
                 self.report_condition(id, condition);
             }
             if let Some(cleanup) = cleanup {
-                self.later(1, EventKind::Clean { node: id, life, cleanup });
+                self.schedule_after(1, EventKind::Clean { node: id, life, cleanup });
             }
             if !again {
                 return Ok(());
@@ -135,7 +135,12 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, life: u64, output: Output<Asker>) -> Result<(), Violation> {
+    fn execute_output(
+        &mut self,
+        id: NodeId,
+        life: u64,
+        output: Output<Requester>,
+    ) -> Result<(), Violation> {
         let now = self.now;
         if !output.notices.is_empty() || output.view.is_some() {
             self.actors.noticed(id, output.notices, output.view.as_ref());
@@ -147,7 +152,7 @@ impl World {
             node.view = Some(view);
         }
         if let Some(batch) = output.persist {
-            self.oracle.written(id, &batch)?;
+            self.oracle.check_written(id, &batch)?;
             let seq = batch.seq;
             let Some(node) = self.node(id) else { return Ok(()) };
             let after = node.sync_ms(now);
@@ -160,27 +165,27 @@ impl World {
                 }
                 store.batch = Some(batch);
             }
-            self.later(after, EventKind::Synced { node: id, life, seq });
+            self.schedule_after(after, EventKind::Synced { node: id, life, seq });
         }
         for (to, message) in output.send {
             self.send(id, to, message)?;
         }
         for read in output.read_log {
             let after = self.disk_ms(id);
-            self.later(after, EventKind::Read { node: id, life, read });
+            self.schedule_after(after, EventKind::Read { node: id, life, read });
         }
         if let Some(image) = output.write_snapshot {
             let after = self.disk_ms(id) + self.rng.u64(1..60);
             if let Some(store) = self.node(id).and_then(|node| node.store.as_mut()) {
                 store.image = Some(image);
             }
-            self.later(after, EventKind::SnapshotWritten { node: id, life });
+            self.schedule_after(after, EventKind::SnapshotWritten { node: id, life });
         }
         if let Some(store) = self.node(id).and_then(|node| node.store.as_ref()) {
-            store.keep(&output.payloads);
+            store.store_payloads(&output.payloads);
         }
         if let Some(up_to) = output.release {
-            self.later(1, EventKind::Release { node: id, life, up_to });
+            self.schedule_after(1, EventKind::Release { node: id, life, up_to });
         }
         for to in output.abort_snapshots {
             self.abort_transfer(id, to);
@@ -189,7 +194,7 @@ impl World {
             self.begin_transfer(id, send);
         }
         for (from, index, offer) in output.offers {
-            self.verdict(from, id, index, offer);
+            self.on_offer_verdict(from, id, index, offer);
         }
         for (asker, answer) in output.answers {
             let reply = match answer {
@@ -198,9 +203,12 @@ impl World {
                 Answer::Image { image, request } => image.answer(&request),
                 Answer::Look(_) => continue,
             };
-            if !self.network.loses(now) {
-                let after = self.network.takes(now);
-                self.later(after, EventKind::Answered { asker, reply: Box::new(reply) });
+            if !self.network.should_drop(now) {
+                let after = self.network.random_latency_ms(now);
+                self.schedule_after(
+                    after,
+                    EventKind::Response { requester: asker, reply: Box::new(reply) },
+                );
             }
         }
         Ok(())
@@ -213,21 +221,21 @@ impl World {
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
         let is_linked = |node: &&Node| {
-            self.reached(from, node.name) == Some(node.id)
+            self.route_to(from, node.name) == Some(node.id)
                 && self.may_link(from, node.id)
-                && self.network.reaches(self.now, from, node.id)
+                && self.network.can_reach(self.now, from, node.id)
         };
         let peers = supporting.filter(|node| node.id != from).filter(is_linked);
         for to in peers.map(|node| node.id).collect::<Vec<_>>() {
             let condition = Box::new(condition.clone());
-            self.later(1, EventKind::Condition { name, dir, to, condition });
+            self.schedule_after(1, EventKind::Condition { name, dir, to, condition });
         }
     }
 
     /// Returns the bytes that a message takes on the main link, or `None` if it takes the control
     /// link.
     fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
-        if self.replica(from).is_some_and(|it| it.raft().is_urgent(self.name(to), message)) {
+        if self.replica(from).is_some_and(|it| it.raft().is_urgent(self.node_id_of(to), message)) {
             return None;
         }
         let Message::AppendEntries { entries, .. } = message else { return Some(0) };
@@ -246,53 +254,58 @@ impl World {
         message: PeerMessage,
     ) -> Result<(), Violation> {
         let now = self.now;
-        let Some(disk) = self.durable.get(place(from)) else { return Ok(()) };
-        let name = self.name(from);
-        may_leave(name, addressee, &message.message, disk)?;
-        let Some(node) = self.nodes.get(place(from)) else { return Ok(()) };
+        let Some(disk) = self.durable.get(node_index(from)) else { return Ok(()) };
+        let name = self.node_id_of(from);
+        check_claims_durable(name, addressee, &message.message, disk)?;
+        let Some(node) = self.nodes.get(node_index(from)) else { return Ok(()) };
         let dir = node.dir;
-        let Some(to) = self.reached(from, addressee).filter(|to| self.may_link(from, *to)) else {
+        let Some(to) = self.route_to(from, addressee).filter(|to| self.may_link(from, *to)) else {
             return Ok(());
         };
-        let to_dir = self.nodes.get(place(to)).map(|node| node.dir).unwrap_or_default();
+        let to_dir = self.nodes.get(node_index(to)).map(|node| node.dir).unwrap_or_default();
         if node.old_disk.is_none() {
-            self.oracle.leaves(from, name, addressee, &message.message)?;
+            self.oracle.check_outgoing(from, name, addressee, &message.message)?;
         }
-        self.questions.leaves(from, to, &message.message, self.oracle.committed())?;
+        self.healing_requests.check_outgoing(
+            from,
+            to,
+            &message.message,
+            self.oracle.last_committed(),
+        )?;
         self.sampled += 1;
-        if self.sampled.is_multiple_of(SAMPLED_EVERY) {
-            self.sample(from)?;
+        if self.sampled.is_multiple_of(SAMPLE_ONE_IN) {
+            self.check_power_cut_copy(from)?;
         }
-        if !self.network.reaches(now, from, to) || self.network.loses(now) {
+        if !self.network.can_reach(now, from, to) || self.network.should_drop(now) {
             return Ok(());
         }
         let message = Box::new(message);
-        if self.network.repeats(now) {
-            let again = self.network.takes(now) + self.network.takes(now);
+        if self.network.should_duplicate(now) {
+            let again = self.network.random_latency_ms(now) + self.network.random_latency_ms(now);
             let message = message.clone();
-            self.later(again, EventKind::Message { from, name, dir, to, to_dir, message });
+            self.schedule_after(again, EventKind::Message { from, name, dir, to, to_dir, message });
         }
         let (bytes, after) =
-            (self.main_link_bytes(from, to, &message.message), self.network.takes(now));
+            (self.main_link_bytes(from, to, &message.message), self.network.random_latency_ms(now));
         let arrival = EventKind::Message { from, name, dir, to, to_dir, message };
         match bytes {
             Some(bytes) => {
                 self.transmit(Connection { from, to, is_bulk: false }, (0, bytes), after, arrival);
             }
-            None => self.later(after, arrival),
+            None => self.schedule_after(after, arrival),
         }
         Ok(())
     }
 
     /// Simulates a power cut on a copy of the disk. All data that counts as durable must survive.
-    fn sample(&mut self, id: NodeId) -> Result<(), Violation> {
-        let Some(node) = self.nodes.get(place(id)) else { return Ok(()) };
-        let Some(durable) = self.durable.get(place(id)) else { return Ok(()) };
+    fn check_power_cut_copy(&mut self, id: NodeId) -> Result<(), Violation> {
+        let Some(node) = self.nodes.get(node_index(id)) else { return Ok(()) };
+        let Some(durable) = self.durable.get(node_index(id)) else { return Ok(()) };
         let copy = node.disk.synced_copy();
         match Store::open(&copy, id, &node.settings.storage, false) {
             Ok(opened) => {
                 let snapshot = opened.snapshot.map_or(Index(0), |meta| meta.index);
-                if durable.is_found(&opened.recovered, snapshot) {
+                if durable.matches_recovered(&opened.recovered, snapshot) {
                     return Ok(());
                 }
                 Err(format!(
@@ -304,21 +317,23 @@ impl World {
                     durable.last
                 ))
             }
-            Err(Refused::Failed(why) | Refused::Damaged(why) | Refused::Lost(why)) => Err(format!(
-                "after a power cut, node {id} would not start; expected it to recover: {why}"
-            )),
+            Err(StartError::Failed(why) | StartError::Damaged(why) | StartError::Lost(why)) => {
+                Err(format!(
+                    "after a power cut, node {id} would not start; expected it to recover: {why}"
+                ))
+            }
         }
     }
 
     /// Completes the pending batch.
-    pub(in crate::sim) fn synced(
+    pub(in crate::sim) fn complete_sync(
         &mut self,
         id: NodeId,
         life: u64,
         seq: u64,
     ) -> Result<(), Violation> {
         let now = self.now;
-        let Some(node) = self.alive(id, life) else { return Ok(()) };
+        let Some(node) = self.node_if_alive(id, life) else { return Ok(()) };
         let prepares = now + node.rng.u64(1..40);
         let Some(store) = &mut node.store else { return Ok(()) };
         if store.batch.as_ref().is_none_or(|batch| batch.seq != seq) {
@@ -328,25 +343,25 @@ impl World {
         let wants_segment = store.wants_segment();
         match written {
             Ok(Some(batch)) => {
-                if let Some(durable) = self.durable.get_mut(place(id)) {
-                    durable.take(&batch);
+                if let Some(durable) = self.durable.get_mut(node_index(id)) {
+                    durable.record_batch(&batch);
                     if batch.healed {
-                        self.questions.healed(id, durable)?;
+                        self.healing_requests.check_healed(id, durable)?;
                         self.report.healed += 1;
                     }
                 }
                 if batch.healed
                     && let Some(node) = self.node(id)
                 {
-                    node.healed();
+                    node.mark_healed();
                 }
                 if wants_segment {
-                    self.queue.at(prepares, EventKind::Prepare { node: id, life });
+                    self.queue.schedule(prepares, EventKind::Prepare { node: id, life });
                 }
-                self.turn(id, Input::Persisted { seq })
+                self.deliver_input(id, Input::Persisted { seq })
             }
             Ok(None) => {
-                self.later(FULL_DISK_PAUSE_MS, EventKind::Synced { node: id, life, seq });
+                self.schedule_after(FULL_DISK_PAUSE_MS, EventKind::Synced { node: id, life, seq });
                 Ok(())
             }
             Err(why) => {
@@ -357,7 +372,7 @@ impl World {
     }
 
     /// Completes a read of old entries.
-    pub(in crate::sim) fn read(
+    pub(in crate::sim) fn complete_read(
         &mut self,
         id: NodeId,
         life: u64,
@@ -365,13 +380,13 @@ impl World {
     ) -> Result<(), Violation> {
         let Some(store) = self.store(id, life) else { return Ok(()) };
         match store.read(read) {
-            Ok(result) => self.turn(id, Input::LogRead { token: read.token, result }),
+            Ok(result) => self.deliver_input(id, Input::LogRead { token: read.token, result }),
             Err(why) => Err(format!("node {id}: {why}")),
         }
     }
 
     /// Completes a snapshot write.
-    pub(in crate::sim) fn snapshot_written(
+    pub(in crate::sim) fn complete_snapshot(
         &mut self,
         id: NodeId,
         life: u64,
@@ -380,10 +395,12 @@ impl World {
             return Ok(());
         };
         match store.write_snapshot() {
-            Ok(Some((meta, bytes))) => self.turn(id, Input::SnapshotWritten { meta, bytes }),
+            Ok(Some((meta, bytes))) => {
+                self.deliver_input(id, Input::SnapshotWritten { meta, bytes })
+            }
             Ok(None) => {
                 let replica = self.node(id).and_then(|node| node.replica.as_mut());
-                replica.into_iter().for_each(Replica::snapshot_did_not_fit);
+                replica.into_iter().for_each(Replica::on_snapshot_no_space);
                 Ok(())
             }
             Err(why) => {
@@ -402,7 +419,7 @@ impl World {
     ) -> Result<(), Violation> {
         let Some(store) = self.store(id, life) else { return Ok(()) };
         match store.clean(cleanup) {
-            Ok(first_index) => self.turn(id, Input::Released { first_index }),
+            Ok(first_index) => self.deliver_input(id, Input::Released { first_index }),
             Err(why) => {
                 self.stop(id, &why);
                 Ok(())
@@ -420,10 +437,10 @@ impl World {
         let Some(store) = self.store(id, life) else { return Ok(()) };
         match store.release(up_to) {
             Ok(None) => {
-                self.later(1, EventKind::Release { node: id, life, up_to });
+                self.schedule_after(1, EventKind::Release { node: id, life, up_to });
                 Ok(())
             }
-            Ok(Some(first_index)) => self.turn(id, Input::Released { first_index }),
+            Ok(Some(first_index)) => self.deliver_input(id, Input::Released { first_index }),
             Err(why) => {
                 self.stop(id, &why);
                 Ok(())

@@ -4,7 +4,7 @@
 //! node's version.
 
 use crate::sim::cluster::node::Node;
-use crate::sim::faults::What;
+use crate::sim::faults::FaultAction;
 use crate::sim::violation::Violation;
 use crate::sim::world::World;
 use crate::types::{Level, NodeId};
@@ -16,7 +16,7 @@ const KNOWN_MS: u64 = 10_000;
 impl World {
     /// Starts all nodes on the older version, if this world has upgrades.
     pub(in crate::sim) fn start_on_old_version(&mut self) {
-        let changes = |what: &What| matches!(what, What::Program { .. });
+        let changes = |what: &FaultAction| matches!(what, FaultAction::Program { .. });
         if self.faults.iter().any(|fault| changes(&fault.what)) {
             self.limit_level(Level::FIRST);
         }
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Restarts a node with another version.
-    pub(in crate::sim) fn change_program(&mut self, id: NodeId, is_older: bool) {
+    pub(in crate::sim) fn change_version(&mut self, id: NodeId, is_older: bool) {
         self.stop(id, "its version is being changed");
         if let Some(node) = self.node(id) {
             node.level_max = if is_older { Level::FIRST } else { Level::NEWEST };
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Upgrades a starting node whose version is too old for the cluster's level.
-    pub(super) fn choose_program(&mut self, id: NodeId) {
+    pub(super) fn upgrade_if_needed(&mut self, id: NodeId) {
         let level = self.level;
         if let Some(node) = self.node(id)
             && node.level_max < level
@@ -65,7 +65,7 @@ impl World {
             }
             // The node was downgraded while the level was being raised. The other nodes reject it,
             // so it is upgraded again.
-            self.change_program(behind, false);
+            self.change_version(behind, false);
         }
         Ok(())
     }

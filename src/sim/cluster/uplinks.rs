@@ -92,26 +92,26 @@ impl World {
         arrival: EventKind,
     ) {
         let stalls = bytes > MTU_BYTES && self.uplinks.stalling.contains(&(link.from, link.to));
-        let is_limited = bytes > 0 && self.network.bandwidth.at(self.now).is_some();
+        let is_limited = bytes > 0 && self.network.bandwidth.value_at(self.now).is_some();
         if link.is_bulk {
             // A transfer sends one chunk at a time, so a waiting one belongs to an earlier
             // transfer.
             self.uplinks.queues.remove(&link);
         }
         if !stalls && !is_limited && !self.uplinks.queues.contains_key(&link) {
-            return self.later(latency_ms, arrival);
+            return self.schedule_after(latency_ms, arrival);
         }
         let queue = self.uplinks.queues.entry(link).or_default();
         queue.messages.push_back((bytes, arrival));
         queue.offset = offset;
         if !std::mem::replace(&mut self.uplinks.is_step_due, true) {
-            self.later(STEP_MS, EventKind::Transmit);
+            self.schedule_after(STEP_MS, EventKind::Transmit);
         }
     }
 
     /// Moves the waiting data by one step.
     pub(in crate::sim) fn step_uplinks(&mut self) {
-        let bandwidth = self.network.bandwidth.at(self.now);
+        let bandwidth = self.network.bandwidth.value_at(self.now);
         let step_bytes = bandwidth.map_or(u64::MAX, |rate| rate * STEP_MS / 1000);
         for (link, bytes) in self.uplinks.shares(step_bytes) {
             let Some(mut queue) = self.uplinks.queues.remove(&link) else { continue };
@@ -123,18 +123,21 @@ impl World {
                 queue.messages.pop_front_if(|(size, _)| *size <= queue.sent_bytes)
             {
                 queue.sent_bytes -= size;
-                let latency_ms = self.network.takes(self.now);
-                self.later(latency_ms, arrival);
+                let latency_ms = self.network.random_latency_ms(self.now);
+                self.schedule_after(latency_ms, arrival);
             }
             if self.uplinks.do_stalls_break && !link.is_bulk && queue.stalled_ms >= UNACKED_MS_MAX {
-                self.later(1, EventKind::PeerLost { node: link.from, lost: self.name(link.to) });
+                self.schedule_after(
+                    1,
+                    EventKind::PeerLost { node: link.from, lost: self.node_id_of(link.to) },
+                );
             } else if !queue.messages.is_empty() {
                 self.uplinks.queues.insert(link, queue);
             }
         }
         self.uplinks.is_step_due = !self.uplinks.queues.is_empty();
         if self.uplinks.is_step_due {
-            self.later(STEP_MS, EventKind::Transmit);
+            self.schedule_after(STEP_MS, EventKind::Transmit);
         }
     }
 
@@ -144,7 +147,8 @@ impl World {
             link.to == id && !link.is_bulk && queue.sent_bytes > 0
         };
         let queues = self.uplinks.queues.iter().filter(is_incomplete);
-        let ages: Vec<_> = queues.map(|(link, it)| (self.name(link.from), it.stalled_ms)).collect();
+        let ages: Vec<_> =
+            queues.map(|(link, it)| (self.node_id_of(link.from), it.stalled_ms)).collect();
         let now = self.now;
         let Some(node) = self.node(id) else { return };
         let ticks = node.ticks(now);
@@ -159,7 +163,7 @@ impl World {
         for (link, queue) in self.uplinks.queues.iter().filter(|(link, _)| link.to == id) {
             match link.is_bulk {
                 true => links.snapshot_bytes = Some(queue.offset + queue.sent_bytes),
-                false => links.partial_bytes.push((self.name(link.from), queue.sent_bytes)),
+                false => links.partial_bytes.push((self.node_id_of(link.from), queue.sent_bytes)),
             }
         }
     }

@@ -72,7 +72,7 @@ pub fn history(shape: Shape) -> Vec<Record> {
     }));
     world.register();
     while world.records.len() < shape.operations {
-        world.turn();
+        world.step();
     }
     world.records
 }
@@ -113,7 +113,7 @@ impl World {
         self.machine.worker(&worker()).map_or(Incarnation(0), |worker| worker.incarnation)
     }
 
-    fn job(&mut self) -> JobId {
+    fn random_job(&mut self) -> JobId {
         JobId::new(Millis(1), self.rng.u128(0..self.shape.jobs.max(1) as u128))
     }
 
@@ -125,22 +125,22 @@ impl World {
         let invoked_us = now - self.rng.u64(0..wide);
         let is_unknown = may_be_unknown && self.rng.u32(0..100) < self.shape.unknown_percent;
         let returned_us = (!is_unknown).then(|| now + self.rng.u64(0..wide));
-        let op = if is_unknown { unknown(op) } else { op };
+        let op = if is_unknown { with_unknown_outcome(op) } else { op };
         let client = self.rng.u64(0..self.shape.clients.max(1));
         self.records.push(Record { client, job, invoked_us, returned_us, op });
     }
 
-    fn turn(&mut self) {
-        let job = self.job();
+    fn step(&mut self) {
+        let job = self.random_job();
         match self.rng.u32(0..100) {
             0..25 => self.submit(job),
-            25..55 => self.look(job),
+            25..55 => self.read(job),
             55..60 => self.cancel(job),
             60..78 => self.assign(job),
             78..94 => self.report(job),
-            94..97 => self.give_back(job),
+            94..97 => self.release(job),
             97 => self.register(),
-            _ => self.never(job),
+            _ => self.record_unapplied_write(job),
         }
     }
 
@@ -168,7 +168,7 @@ impl World {
         self.record(id, Op::Submit { content, repeated: false, outcome: Some(outcome) }, true);
     }
 
-    fn look(&mut self, id: JobId) {
+    fn read(&mut self, id: JobId) {
         let index = self.machine.applied_index().next();
         self.machine.apply_noop(index);
         let seen = self.machine.view(id).map(|view| seen(&view));
@@ -237,7 +237,7 @@ impl World {
         self.record(job, op, true);
     }
 
-    fn give_back(&mut self, job: JobId) {
+    fn release(&mut self, job: JobId) {
         let Some(fence) = self.machine.job(job).and_then(|job| job.fence()) else { return };
         let release = Release {
             worker: worker(),
@@ -249,7 +249,7 @@ impl World {
     }
 
     /// Records a write that was requested but never applied.
-    fn never(&mut self, job: JobId) {
+    fn record_unapplied_write(&mut self, job: JobId) {
         let op = match self.rng.u32(0..3) {
             0 => Op::Submit { content: 0, repeated: false, outcome: None },
             1 => Op::Cancel { repeated: false, outcome: None },
@@ -260,7 +260,7 @@ impl World {
     }
 }
 
-fn unknown(op: Op) -> Op {
+fn with_unknown_outcome(op: Op) -> Op {
     match op {
         Op::Submit { content, .. } => Op::Submit { content, repeated: false, outcome: None },
         Op::Cancel { .. } => Op::Cancel { repeated: false, outcome: None },

@@ -149,12 +149,12 @@ impl JobModel {
     }
 
     /// Returns the maximum number of attempts.
-    pub(super) fn attempts(&self) -> u32 {
+    pub(super) fn attempts_max(&self) -> u32 {
         self.attempts_max.max(self.asked.retries + 1)
     }
 
     /// Returns the last attempt of a job that failed when the cluster withdrew it from its worker.
-    fn taken_from(&self, at: Live) -> Last {
+    fn withdrawn_attempt(&self, at: Live) -> Last {
         if self.asked.is_limited { Last::RanFrom(at) } else { Last::LostFrom(at) }
     }
 
@@ -243,14 +243,14 @@ pub enum Last {
 
 impl Ending {
     /// Creates an ending that no worker reported, and that therefore has no result.
-    pub(super) fn unreported(status: Status, last: Last) -> Self {
+    pub(super) fn without_report(status: Status, last: Last) -> Self {
         Self { status, result: Some(0), reported: false, last }
     }
 }
 
 impl Live {
     /// Returns whether the queue's internal transitions can take a job from this state to `to`.
-    fn reaches(self, to: Self, attempts_max: u32) -> bool {
+    fn can_reach(self, to: Self, attempts_max: u32) -> bool {
         if to == self {
             return true;
         }
@@ -267,8 +267,9 @@ impl Live {
 impl Last {
     /// Returns whether `attempt` may have been the job's last attempt.
     fn admits(self, attempt: u32, fence: u64, model: &JobModel) -> bool {
-        let attempts_max = model.attempts();
-        let reaches = |from: Live, runs| from.reaches(Live { attempt, fence, runs }, attempts_max);
+        let attempts_max = model.attempts_max();
+        let reaches =
+            |from: Live, runs| from.can_reach(Live { attempt, fence, runs }, attempts_max);
         match self {
             Self::Exactly { attempt: a, fence: f } => (a, f) == (attempt, fence),
             Self::Under { fence: f, attempt_min } => {
@@ -282,7 +283,7 @@ impl Last {
 
     /// Returns whether `fence` may have been the job's last fence.
     fn admits_fence(self, fence: u64, model: &JobModel) -> bool {
-        (1..=model.attempts()).any(|attempt| self.admits(attempt, fence, model))
+        (1..=model.attempts_max()).any(|attempt| self.admits(attempt, fence, model))
     }
 }
 
@@ -309,8 +310,8 @@ impl Model for JobModel {
             Op::Submit { content, repeated, outcome } => {
                 next.extend(submit(*state, *content, *repeated, *outcome));
             }
-            Op::Look { seen: Some(seen) } => self.look(*state, *seen, next),
-            Op::Look { seen: None } => next.extend(self.miss(*state)),
+            Op::Look { seen: Some(seen) } => self.apply_read(*state, *seen, next),
+            Op::Look { seen: None } => next.extend(self.apply_not_found(*state)),
             Op::Cancel { outcome, .. } => self.cancel(*state, *outcome, next),
             Op::Report { fence, completed, result, outcome } => {
                 let status = if *completed { Status::Completed } else { Status::Failed };
@@ -319,7 +320,7 @@ impl Model for JobModel {
             Op::Assigned { attempt, fence } => {
                 let to = Live { attempt: *attempt, fence: *fence, runs: true };
                 if let State::Live { content, at } = *state
-                    && at.reaches(to, self.attempts())
+                    && at.can_reach(to, self.attempts_max())
                 {
                     next.push(State::Live { content, at: to });
                 }
@@ -352,7 +353,7 @@ fn submit(state: State, content: u64, repeated: bool, outcome: Option<Submitted>
 }
 
 impl JobModel {
-    fn look(&self, state: State, seen: Seen, next: &mut Vec<State>) {
+    fn apply_read(&self, state: State, seen: Seen, next: &mut Vec<State>) {
         let Seen { status, attempt, fence, result } = seen;
         let last = Last::Exactly { attempt, fence };
         match state {
@@ -369,7 +370,7 @@ impl JobModel {
                         let fits = |from: Last| from.admits(attempt, fence, self);
                         let expired = self.may_expire(at) && (attempt, fence) == (1, 0);
                         if status == Status::Failed
-                            && (expired && result == 0 || fits(self.taken_from(at)))
+                            && (expired && result == 0 || fits(self.withdrawn_attempt(at)))
                         {
                             next.push(State::Ended { content, ending: ends(false) });
                         }
@@ -380,7 +381,7 @@ impl JobModel {
                     }
                 };
                 let to = Live { attempt, fence, runs };
-                if result == 0 && at.reaches(to, self.attempts()) {
+                if result == 0 && at.can_reach(to, self.attempts_max()) {
                     next.push(State::Live { content, at: to });
                 }
             }
@@ -399,7 +400,7 @@ impl JobModel {
     }
 
     /// Handles a response of "not found".
-    fn miss(&self, state: State) -> Option<State> {
+    fn apply_not_found(&self, state: State) -> Option<State> {
         match state {
             State::Absent | State::Forgotten { .. } => Some(state),
             State::Ended { content, .. } => self.may_forget.then_some(State::Forgotten { content }),
@@ -413,15 +414,15 @@ impl JobModel {
     fn cancel(&self, state: State, outcome: Option<Cancelled>, next: &mut Vec<State>) {
         match (state, outcome) {
             (State::Live { content, at }, None | Some(Cancelled::Cancelled)) => {
-                let ending = Ending::unreported(Status::Cancelled, Last::From(at));
+                let ending = Ending::without_report(Status::Cancelled, Last::From(at));
                 next.push(State::Ended { content, ending });
             }
             (State::Live { content, at }, Some(Cancelled::Ended(status))) => {
                 let is_consistent = |status_: Status| status.is_none_or(|status| status == status_);
                 let mut push = |ending| next.push(State::Ended { content, ending });
                 if is_consistent(Status::Failed) {
-                    let failed = |last| Ending::unreported(Status::Failed, last);
-                    push(failed(self.taken_from(at)));
+                    let failed = |last| Ending::without_report(Status::Failed, last);
+                    push(failed(self.withdrawn_attempt(at)));
                     if self.may_expire(at) {
                         push(failed(Last::Exactly { attempt: 1, fence: 0 }));
                     }
@@ -440,7 +441,7 @@ impl JobModel {
                 let is_consistent = status.is_none_or(|status| status == ending.status);
                 next.extend((is_consistent && ending.status != Status::Cancelled).then_some(state));
             }
-            (_, Some(Cancelled::NotFound)) => next.extend(self.miss(state)),
+            (_, Some(Cancelled::NotFound)) => next.extend(self.apply_not_found(state)),
             // No effect, which is the same as never being applied.
             (State::Absent | State::Ended { .. } | State::Forgotten { .. }, None)
             | (State::Absent | State::Forgotten { .. }, Some(_)) => {}
@@ -467,7 +468,7 @@ impl JobModel {
                     return;
                 }
                 // The attempt number is at least the last known number.
-                let most = if is_known { at.attempt } else { self.attempts() };
+                let most = if is_known { at.attempt } else { self.attempts_max() };
                 for attempt in at.attempt..=most.min(retries) {
                     let at = Live { attempt: attempt + 1, fence, runs: false };
                     next.push(State::Live { content, at });
@@ -492,13 +493,13 @@ impl JobModel {
                 let waits =
                     |attempt| State::Live { content, at: Live { attempt, fence, runs: false } };
                 next.push(waits(at.attempt));
-                let is_last = at.attempt >= self.attempts();
+                let is_last = at.attempt >= self.attempts_max();
                 if !is_last {
                     next.push(waits(at.attempt + 1));
                 }
                 if is_last || self.asked.is_limited {
                     let last = Last::Exactly { attempt: at.attempt, fence };
-                    let ending = Ending::unreported(Status::Failed, last);
+                    let ending = Ending::without_report(Status::Failed, last);
                     next.push(State::Ended { content, ending });
                 }
             }
@@ -524,7 +525,7 @@ impl JobModel {
                 };
                 next.extend((!ending.reported || !own).then_some(state));
             }
-            (_, Some(Reported::NotFound)) => next.extend(self.miss(state)),
+            (_, Some(Reported::NotFound)) => next.extend(self.apply_not_found(state)),
             // No effect, which is the same as never being applied.
             (State::Absent | State::Ended { .. } | State::Forgotten { .. }, None)
             | (State::Absent | State::Forgotten { .. }, Some(_)) => {}

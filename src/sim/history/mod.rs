@@ -151,7 +151,8 @@ pub(super) fn check_with_releases(
                 checked.undecided.push(job);
             }
             Verdict::Illegal(illegal) => {
-                let text = illegal.describe(|operation| show(operation, &model), &history);
+                let text =
+                    illegal.describe(|operation| format_operation(operation, &model), &history);
                 checked.illegal.push(format!("job {job}: {text}"));
             }
         }
@@ -177,7 +178,7 @@ fn operations(records: &[&Record]) -> Vec<Operation<Op>> {
     history
 }
 
-fn show(operation: &Operation<Op>, model: &WithReleases) -> String {
+fn format_operation(operation: &Operation<Op>, model: &WithReleases) -> String {
     let Operation { op, invoked, returned } = operation;
     let until = returned.map_or("?".into(), |returned| returned.to_string());
     let note = if model.release_of(op).is_some() { " (a release)" } else { "" };
@@ -195,7 +196,7 @@ mod tests {
         Record { client: 7, job: JobId([1; 16]), invoked_us, returned_us, op }
     }
 
-    fn created() -> Op {
+    fn created_op() -> Op {
         Op::Submit { content: 1 << 60, repeated: false, outcome: Some(Submitted::Created) }
     }
 
@@ -207,7 +208,7 @@ mod tests {
     fn record_is_a_line_that_reads_back() {
         let seen = Seen { status: Status::Running, attempt: 1, fence: u64::MAX, result: 0 };
         let ops = [
-            created(),
+            created_op(),
             Op::Look { seen: Some(seen) },
             Op::Look { seen: None },
             Op::Cancel { repeated: true, outcome: Some(Cancelled::Ended(Some(Status::Failed))) },
@@ -240,7 +241,7 @@ mod tests {
             let seen = Seen { status: Status::Cancelled, attempt: 1, fence: 0, result: 0 };
             [
                 record(0, Some(10), Op::Cancel { repeated, outcome }),
-                record(20, Some(30), created()),
+                record(20, Some(30), created_op()),
                 record(40, Some(50), Op::Look { seen: Some(seen) }),
             ]
         };
@@ -254,14 +255,14 @@ mod tests {
         let seen = Seen { status: Status::Running, attempt: 1, fence: 4096, result: 0 };
         let look = Op::Look { seen: Some(seen) };
         let late = [
-            record(0, Some(1), created()),
+            record(0, Some(1), created_op()),
             record(10, Some(11), look.clone()),
             record(20, Some(21), assigned.clone()),
         ];
         assert_eq!(verdict(&late), None);
         let pending = Seen { status: Status::Pending, fence: 0, ..seen };
         let back = [
-            record(0, Some(1), created()),
+            record(0, Some(1), created_op()),
             record(10, Some(11), assigned),
             record(20, Some(21), Op::Look { seen: Some(pending) }),
         ];
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn undecided_history_is_a_fault() {
-        let records = [record(0, Some(1), created()), record(2, Some(3), Op::Look { seen: None })];
+        let records =
+            [record(0, Some(1), created_op()), record(2, Some(3), Op::Look { seen: None })];
         let checked = check_jobs(&JobModel::default(), &records, 1);
         assert!(checked.fault().unwrap().contains("undecided"));
     }

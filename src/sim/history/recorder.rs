@@ -22,7 +22,7 @@ pub struct Recorder {
     contents: BTreeMap<JobId, u64>,
     open: BTreeMap<JobId, u32>,
     /// Total operations started.
-    begun: u64,
+    started: u64,
 }
 
 impl Recorder {
@@ -57,7 +57,7 @@ impl Recorder {
             return false;
         }
         *open += 1;
-        self.begun += 1;
+        self.started += 1;
         true
     }
 
@@ -91,7 +91,7 @@ impl Recorder {
 
     #[must_use]
     pub fn begun(&self) -> u64 {
-        self.begun
+        self.started
     }
 
     /// Starts a new round, and returns the records of the previous round.

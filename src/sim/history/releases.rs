@@ -35,11 +35,12 @@ impl WithReleases {
     /// fail instead, but only if the attempt has started.
     fn release(&self, content: u64, at: Live, release: Release, next: &mut Vec<State>) {
         let Release { fence, has_started, .. } = release;
-        let most = if at.fence == fence { at.attempt } else { self.model.attempts() };
+        let most = if at.fence == fence { at.attempt } else { self.model.attempts_max() };
         for attempt in at.attempt..=most {
             next.push(State::Live { content, at: Live { attempt, fence, runs: false } });
             if has_started && self.model.asked.is_limited {
-                let ending = Ending::unreported(Status::Failed, Last::Exactly { attempt, fence });
+                let ending =
+                    Ending::without_report(Status::Failed, Last::Exactly { attempt, fence });
                 next.push(State::Ended { content, ending });
             }
         }
@@ -96,7 +97,7 @@ mod tests {
         Op::Report { fence: FENCE, completed: false, result, outcome }
     }
 
-    fn look(status: Status, attempt: u32, result: u64) -> Op {
+    fn read(status: Status, attempt: u32, result: u64) -> Op {
         Op::Look { seen: Some(Seen { status, attempt, fence: FENCE, result }) }
     }
 
@@ -120,11 +121,11 @@ mod tests {
         let then = |op| {
             is_legal(|_| Asks::default(), true, &[report(RELEASED, Some(Reported::Applied)), op])
         };
-        assert!(then(look(Status::Pending, 1, 0)));
+        assert!(then(read(Status::Pending, 1, 0)));
         assert!(then(report(RELEASED, Some(Reported::StaleFence))));
-        assert!(!then(look(Status::Pending, 2, 0)));
-        assert!(!then(look(Status::Running, 1, 0)));
-        assert!(!then(look(Status::Failed, 1, RELEASED)));
+        assert!(!then(read(Status::Pending, 2, 0)));
+        assert!(!then(read(Status::Running, 1, 0)));
+        assert!(!then(read(Status::Failed, 1, RELEASED)));
         assert!(!then(report(9, Some(Reported::Applied))));
     }
 
@@ -134,21 +135,21 @@ mod tests {
             is_legal(|_| Asks::default(), true, &[op, report(RELEASED, Some(Reported::Applied))])
         };
         assert!(after(report(9, Some(Reported::Applied))));
-        assert!(!after(look(Status::Pending, 2, 0)));
+        assert!(!after(read(Status::Pending, 2, 0)));
     }
 
     #[test]
     fn release_with_an_unknown_outcome_is_no_failure() {
         let then = |op| is_legal(|_| Asks::default(), true, &[report(RELEASED, None), op]);
-        assert!(then(look(Status::Running, 1, 0)));
-        assert!(then(look(Status::Pending, 1, 0)));
-        assert!(!then(look(Status::Failed, 1, RELEASED)));
+        assert!(then(read(Status::Running, 1, 0)));
+        assert!(then(read(Status::Pending, 1, 0)));
+        assert!(!then(read(Status::Failed, 1, RELEASED)));
     }
 
     #[test]
     fn release_fails_a_limited_job_only_if_it_has_started() {
         let limited = |_| Asks { is_limited: true, ..Asks::default() };
-        let ops = [report(RELEASED, Some(Reported::Applied)), look(Status::Failed, 1, RELEASED)];
+        let ops = [report(RELEASED, Some(Reported::Applied)), read(Status::Failed, 1, RELEASED)];
         assert!(is_legal(limited, true, &ops));
         assert!(!is_legal(limited, false, &ops));
     }

@@ -56,7 +56,7 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
         }
     }
     for (job, fences) in &by_job {
-        rising(*job, fences, end)?;
+        check_attempts_increase(*job, fences, end)?;
     }
     for (job, is_acknowledged) in &submitted {
         if *is_acknowledged && !end.may_forget && !end.jobs.contains_key(job) {
@@ -78,15 +78,19 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
         }
     }
     if end.tells_assignments {
-        results_were_reported(records, end)?;
-        return accepted(records, &by_job);
+        check_results_reported(records, end)?;
+        return check_accepted_reports(records, &by_job);
     }
     Ok(())
 }
 
 /// Checks that a job's attempt numbers increase with its fences, and that the job ended under its
 /// newest fence.
-fn rising(job: JobId, fences: &BTreeMap<u64, u32>, end: End<'_>) -> Result<(), String> {
+fn check_attempts_increase(
+    job: JobId,
+    fences: &BTreeMap<u64, u32>,
+    end: End<'_>,
+) -> Result<(), String> {
     for ((fence, attempt), (later, next)) in fences.iter().zip(fences.iter().skip(1)) {
         if next < attempt {
             return Err(format!(
@@ -106,7 +110,7 @@ fn rising(job: JobId, fences: &BTreeMap<u64, u32>, end: End<'_>) -> Result<(), S
 }
 
 /// A stale report may add its result to a job, so the job model accepts any result there.
-fn results_were_reported(records: &[Record], end: End<'_>) -> Result<(), String> {
+fn check_results_reported(records: &[Record], end: End<'_>) -> Result<(), String> {
     let mut unexplained = end.jobs.clone();
     unexplained.retain(|_, seen| seen.status != Status::Completed && seen.result != 0);
     for Record { job, op, .. } in records {
@@ -124,7 +128,7 @@ fn results_were_reported(records: &[Record], end: End<'_>) -> Result<(), String>
 }
 
 /// Checks that reports were accepted only under assigned fences.
-fn accepted(
+fn check_accepted_reports(
     records: &[Record],
     by_job: &BTreeMap<JobId, BTreeMap<u64, u32>>,
 ) -> Result<(), String> {
@@ -154,24 +158,24 @@ mod tests {
         Record { client: 1, job, invoked_us: 1, returned_us: Some(2), op }
     }
 
-    fn submitted(job: JobId, outcome: Option<Submitted>) -> Record {
+    fn submit_record(job: JobId, outcome: Option<Submitted>) -> Record {
         record(job, Op::Submit { content: 0, repeated: false, outcome })
     }
 
-    fn assigned(job: JobId, attempt: u32, fence: u64) -> Record {
+    fn assign_record(job: JobId, attempt: u32, fence: u64) -> Record {
         record(job, Op::Assigned { attempt, fence })
     }
 
-    fn good() -> Vec<Record> {
+    fn valid_history() -> Vec<Record> {
         let outcome = Some(Reported::Applied);
         let report = Op::Report { fence: 20, completed: true, result: 5, outcome };
         vec![
-            submitted(ONE, Some(Submitted::Created)),
-            assigned(ONE, 1, 10),
-            assigned(ONE, 2, 20),
-            assigned(ONE, 2, 20),
+            submit_record(ONE, Some(Submitted::Created)),
+            assign_record(ONE, 1, 10),
+            assign_record(ONE, 2, 20),
+            assign_record(ONE, 2, 20),
             record(ONE, report),
-            submitted(TWO, None),
+            submit_record(TWO, None),
         ]
     }
 
@@ -181,42 +185,46 @@ mod tests {
         check(records, End { jobs: &jobs, may_forget: false, must_be_over, tells_assignments })
     }
 
-    fn assert_red(records: &[Record], jobs: &[(JobId, Seen)], why: &str) {
+    fn assert_violation(records: &[Record], jobs: &[(JobId, Seen)], why: &str) {
         let fault = verdict(records, jobs).expect_err(why);
         assert!(fault.contains(why), "{fault}");
     }
 
     #[test]
     fn good_history_passes_whatever_became_of_the_unknown_submit() {
-        assert_eq!(verdict(&good(), &[(ONE, ENDED)]), Ok(()));
-        assert_eq!(verdict(&good(), &[(ONE, ENDED), (TWO, ENDED)]), Ok(()));
+        assert_eq!(verdict(&valid_history(), &[(ONE, ENDED)]), Ok(()));
+        assert_eq!(verdict(&valid_history(), &[(ONE, ENDED), (TWO, ENDED)]), Ok(()));
     }
 
     #[test]
     fn each_violation_is_detected() {
-        assert_red(&good(), &[], "is lost");
-        assert_red(&good(), &[(ONE, ENDED), (JobId([3; 16]), ENDED)], "never submitted");
+        assert_violation(&valid_history(), &[], "is lost");
+        assert_violation(
+            &valid_history(),
+            &[(ONE, ENDED), (JobId([3; 16]), ENDED)],
+            "never submitted",
+        );
         let pending = Seen { status: Status::Pending, ..ENDED };
-        assert_red(&good(), &[(ONE, pending)], "has not finished");
-        assert_red(&good(), &[(ONE, Seen { fence: 10, ..ENDED })], "newest fence");
+        assert_violation(&valid_history(), &[(ONE, pending)], "has not finished");
+        assert_violation(&valid_history(), &[(ONE, Seen { fence: 10, ..ENDED })], "newest fence");
         let cancelled = Seen { status: Status::Cancelled, result: 7, ..ENDED };
-        assert_red(&good(), &[(ONE, cancelled)], "expected a report or a cancel");
-        let with = |record| good().into_iter().chain([record]).collect::<Vec<_>>();
-        assert_red(&with(assigned(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 was given");
+        assert_violation(&valid_history(), &[(ONE, cancelled)], "expected a report or a cancel");
+        let with = |record| valid_history().into_iter().chain([record]).collect::<Vec<_>>();
+        assert_violation(&with(assign_record(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 was given");
     }
 
     #[test]
     fn attempts_rise_with_tokens() {
-        let mut records = good();
-        records.push(assigned(ONE, 3, 15));
-        assert_red(&records, &[(ONE, ENDED)], "then attempt 2 under fence 20");
+        let mut records = valid_history();
+        records.push(assign_record(ONE, 3, 15));
+        assert_violation(&records, &[(ONE, ENDED)], "then attempt 2 under fence 20");
     }
 
     #[test]
     fn report_counts_only_under_a_token_that_was_given() {
         let outcome = Some(Reported::Applied);
-        let mut records = good();
+        let mut records = valid_history();
         records.push(record(ONE, Op::Report { fence: 21, completed: true, result: 5, outcome }));
-        assert_red(&records, &[(ONE, ENDED)], "never assigned");
+        assert_violation(&records, &[(ONE, ENDED)], "never assigned");
     }
 }

@@ -7,8 +7,8 @@ use fastrand::Rng;
 
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
-use crate::sim::actors::resources::large;
-use crate::sim::event::{Asker, Caller, EventKind};
+use crate::sim::actors::resources::with_largest_size;
+use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::violation::Violation;
 use crate::sim::world::World;
 use crate::types::{JobId, Millis, QueueName};
@@ -33,14 +33,17 @@ pub(super) fn run(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
             Some(large) => Request::CancelJobs { ids: vec![large] },
             None if rng.u32(0..LARGE_ONE_IN) == 0 => {
                 last_large = Some(id);
-                submit(id, "large", large(Options::default()))
+                submit(id, "large", with_largest_size(Options::default()))
             }
             None if shares_queue && rng.bool() => submit(id, "large", Options::default()),
             None => submit(id, "small", Options::default()),
         };
         if let Some(to) = world.leader() {
-            let asker = Asker { caller: Caller::Submitter, corr };
-            world.later(1, EventKind::Ask { to, request: Box::new(request), asker });
+            let asker = Requester { caller: Caller::Submitter, corr };
+            world.schedule_after(
+                1,
+                EventKind::Request { to, request: Box::new(request), requester: asker },
+            );
         }
         world.run_for(gap_ms)?;
         world.submitter_replies.clear();

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::raft::quorum::majority;
 use crate::sim::cluster::network::Temporary;
-use crate::sim::faults::{Groups, Nodes, Victim, What};
+use crate::sim::faults::{FaultAction, Groups, Nodes, Victim};
 use crate::sim::hosts::CONDITION_MS;
 use crate::sim::settings::{SCALED_SEGMENT_BYTES, SCALED_WINDOW_BYTES};
 use crate::sim::world::World;
@@ -49,9 +49,9 @@ pub(super) enum Condition {
 }
 
 impl Condition {
-    pub(super) fn draw(groups: Groups, nodes: u64, rng: &mut Rng) -> Option<Self> {
-        let who = Nodes::some(rng, nodes);
-        let most = [who, who.others(nodes)].into_iter().find(|it| is_majority(*it, nodes));
+    pub(super) fn random(groups: Groups, nodes: u64, rng: &mut Rng) -> Option<Self> {
+        let who = Nodes::random_subset(rng, nodes);
+        let most = [who, who.complement(nodes)].into_iter().find(|it| is_majority(*it, nodes));
         let far = rng.choice([5_000, 7_200_000, 31_536_000_000]).unwrap_or_default();
         // The world's clock starts only a day after 1970.
         let by_ms = if rng.bool() { far } else { -far.min(7_200_000) };
@@ -83,14 +83,14 @@ impl Condition {
         for node in &mut world.nodes {
             match self {
                 Self::SlowSyncs { sync_ms } => node.throttled = Temporary::new(sync_ms, until),
-                Self::HungDisks { who } if who.has(node.id) => node.hung_until = until,
-                Self::FullDisks { who, free_bytes } if who.has(node.id) => {
+                Self::HungDisks { who } if who.contains(node.id) => node.hung_until = until,
+                Self::FullDisks { who, free_bytes } if who.contains(node.id) => {
                     node.disk.set_capacity(node.disk.used_bytes() + free_bytes);
                 }
                 Self::SmallDisks { segments } => {
                     node.disk.set_capacity(segments * SCALED_SEGMENT_BYTES);
                 }
-                Self::ClockJump { who, by_ms, .. } if who.has(node.id) => {
+                Self::ClockJump { who, by_ms, .. } if who.contains(node.id) => {
                     node.wall_ahead_ms = by_ms
                 }
                 Self::SlowLinks { .. }
@@ -107,7 +107,7 @@ impl Condition {
         let is_due = since_ms == KILL_MS && world.leader().is_some();
         if matches!(self, Self::SlowSyncs { .. }) && is_due {
             let (who, down_ms) = (Victim::Leader, 1_000);
-            world.inject_fault(What::Crash {
+            world.inject_fault(FaultAction::Crash {
                 who,
                 power: false,
                 torn: false,
@@ -143,7 +143,7 @@ impl Condition {
         let nodes = world.plan.nodes;
         match self {
             Self::HungDisks { who } | Self::FullDisks { who, .. } => {
-                is_majority(who.others(nodes), nodes)
+                is_majority(who.complement(nodes), nodes)
             }
             // Only completed jobs are purged to make room. The others need space three times.
             Self::SmallDisks { segments } => {

@@ -57,27 +57,27 @@ impl Hosts {
         let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
         let world =
             World::quiescent(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
-        let condition = Condition::draw(plan.groups, world.plan.nodes, &mut rng)?;
+        let condition = Condition::random(plan.groups, world.plan.nodes, &mut rng)?;
         Some(Self { world, condition, submitter: Submitter::default(), rng })
     }
 
     pub(super) fn run(&mut self) -> Result<(), Violation> {
-        self.phases().map_err(|why| {
+        self.run_phases().map_err(|why| {
             let at_s = (self.world.now - BEGIN_MS).saturating_sub(START_MS) / 1000;
             format!("{why} ({at_s} s into this condition: {})\n{}", self.condition, self.describe())
         })
     }
 
-    fn phases(&mut self) -> Result<(), Violation> {
-        self.pass(START_MS, 0, |_, _| Ok(()))?;
+    fn run_phases(&mut self) -> Result<(), Violation> {
+        self.run_for(START_MS, 0, |_, _| Ok(()))?;
         self.condition.begin(&mut self.world);
         self.world.report.faults += 1;
-        let (term, starts) = (self.term(), self.starts());
-        self.pass(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
+        let (term, starts) = (self.term(), self.start_count());
+        self.run_for(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
             hosts.condition.advance(&mut hosts.world, since_ms);
             hosts.check_progress(since_ms)?;
             hosts.check_durations()?;
-            if hosts.starts() != starts {
+            if hosts.start_count() != starts {
                 return Err("a node exited; expected every node to keep running".into());
             }
             if hosts.condition.keeps_leader() && hosts.term() != term {
@@ -86,13 +86,13 @@ impl Hosts {
             Ok(())
         })?;
         Condition::end(&mut self.world);
-        self.pass(RECOVERY_MS, 0, |hosts, _| hosts.check_durations())?;
+        self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_durations())?;
         self.check_recovery()?;
         backlog::run(&mut self.world, &mut self.rng)
     }
 
     /// Lets time pass. `check` gets the time since the start of this call.
-    fn pass(
+    fn run_for(
         &mut self,
         duration_ms: u64,
         job_bytes: usize,
@@ -113,7 +113,9 @@ impl Hosts {
             Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))
         });
         let spaces: Vec<_> = spaces.collect();
-        spaces.into_iter().try_for_each(|(id, space)| self.world.turn(id, Input::Disk(space)))
+        spaces
+            .into_iter()
+            .try_for_each(|(id, space)| self.world.deliver_input(id, Input::Disk(space)))
     }
 
     fn check_progress(&self, since_ms: u64) -> Result<(), Violation> {
@@ -177,7 +179,7 @@ impl Hosts {
     }
 
     /// Returns the number of starts, including the scheduled ones.
-    fn starts(&self) -> u64 {
+    fn start_count(&self) -> u64 {
         let down = self.world.nodes.iter().filter(|node| node.replica.is_none());
         self.world.report.starts + down.count() as u64
     }
@@ -192,7 +194,7 @@ impl Hosts {
 
     fn describe(&self) -> String {
         let findings: String = self.findings().iter().map(|it| format!("  {it}\n")).collect();
-        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_refusal())
+        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_rejection())
     }
 }
 

@@ -16,12 +16,12 @@ const CATCH_UP_MS_MAX: u64 = 180_000;
 const RATE_MS: u64 = 30_000;
 
 /// One entry takes longer to arrive than a leader takes to resign. No election may follow.
-pub(in crate::sim) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
-    let job_bytes = draw_job_bytes(trial);
+pub(in crate::sim) fn run_very_slow_links(trial: &mut Trial) -> Result<(), Violation> {
+    let job_bytes = random_job_bytes(trial);
     let (before, entry_ms) = (term(trial), trial.rng.u64(5_000..9_000));
     limit_uplinks(trial, (trial.world.plan.nodes - 1) * job_bytes * 1000 / entry_ms);
     let commit_index = trial.world.oracle.commit_index();
-    trial.pass(2 * entry_ms + 2_000)?;
+    trial.run_for(2 * entry_ms + 2_000)?;
     if term(trial) != before {
         return Err(format!(
             "the leader was deposed on a link that takes {entry_ms} ms per entry; expected it to \
@@ -39,9 +39,9 @@ pub(in crate::sim) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
 
 /// A restarted voter must catch up, although the others could use all of the leader's uplink.
 pub(in crate::sim) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), Violation> {
-    let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
+    let bytes_per_s = random_job_bytes(trial) * JOBS_PER_S;
     limit_uplinks(trial, (trial.world.plan.nodes - 1) * bytes_per_s);
-    trial.pass(3_000)?;
+    trial.run_for(3_000)?;
     let id = NodeId(trial.rng.u64(1..=trial.world.plan.nodes));
     restart(trial, id)?;
     catch_up(trial, id)
@@ -50,7 +50,7 @@ pub(in crate::sim) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), 
 /// One follower's link is slower than the others. It must not cost more than half of the cluster's
 /// rate, and must catch up if its link can carry over half.
 pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> {
-    let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
+    let bytes_per_s = random_job_bytes(trial) * JOBS_PER_S;
     let slow = NodeId(trial.leader()?.0 % trial.world.plan.nodes + 1);
     let percent = trial.rng.u64(5..100);
     limit_uplinks(trial, trial.world.plan.nodes * bytes_per_s);
@@ -59,7 +59,7 @@ pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> 
     trial.world.uplinks.downlinks.extend(downlinks);
     restart(trial, slow)?;
     let before = trial.submitter.accepted();
-    trial.pass(RATE_MS)?;
+    trial.run_for(RATE_MS)?;
     let (accepted, possible) = (trial.submitter.accepted() - before, JOBS_PER_S * RATE_MS / 1000);
     // Entries are a little larger than their jobs, and the jobs in flight are not counted yet.
     if accepted * 100 < possible * 45 {
@@ -74,7 +74,7 @@ pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> 
     catch_up(trial, slow).map_err(|why| format!("{why} (on a link with {percent}% of the rate)"))
 }
 
-fn draw_job_bytes(trial: &mut Trial) -> u64 {
+fn random_job_bytes(trial: &mut Trial) -> u64 {
     trial.job_bytes = trial.rng.usize(SCALED_WINDOW_BYTES / 4..SCALED_WINDOW_BYTES);
     trial.job_bytes as u64
 }
@@ -86,7 +86,7 @@ fn limit_uplinks(trial: &mut Trial, bytes_per_s: u64) {
 fn restart(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
     let down_ms = trial.rng.u64(4_000..10_000);
     trial.kill(id, down_ms);
-    trial.pass(down_ms + STEP_MS)
+    trial.run_for(down_ms + STEP_MS)
 }
 
 fn catch_up(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
@@ -95,7 +95,7 @@ fn catch_up(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
         let leader = trial.world.leader().and_then(|leader| trial.world.replica(leader));
         leader.is_some_and(|leader| leader.voters_in_sync().any(|it| it == id))
     };
-    trial.wait(CATCH_UP_MS_MAX, &format!("node {id} to catch up under load"), &is_in_sync)?;
+    trial.wait_until(CATCH_UP_MS_MAX, &format!("node {id} to catch up under load"), &is_in_sync)?;
     match term(trial) == before {
         true => Ok(()),
         false => Err(format!(

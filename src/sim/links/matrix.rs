@@ -46,7 +46,7 @@ fn all_links(trial: &Trial) -> Vec<(NodeId, NodeId)> {
 
 impl Matrix {
     /// Draws faults, more often on the leader's links. In half of the draws, they spare a majority.
-    pub(super) fn draw(trial: &mut Trial) -> Result<Self, Violation> {
+    pub(super) fn random(trial: &mut Trial) -> Result<Self, Violation> {
         let (leader, links) = (trial.leader()?, all_links(trial));
         let mut spared: Vec<NodeId> = trial.ids().collect();
         let rng = &mut trial.rng;
@@ -74,7 +74,7 @@ impl Matrix {
     ) -> Result<bool, Violation> {
         self.begin(trial);
         let began = trial.world.now;
-        let result = self.watch(trial, began).and_then(|()| match self.stalls() {
+        let result = self.check_invariants(trial, began).and_then(|()| match self.has_stalls() {
             true => Ok(false),
             false => stop_if_approved(trial, to_stop),
         });
@@ -83,7 +83,7 @@ impl Matrix {
         })
     }
 
-    fn stalls(&self) -> bool {
+    fn has_stalls(&self) -> bool {
         self.0.iter().any(|(_, _, fault)| *fault == Fault::Stalls)
     }
 
@@ -96,7 +96,7 @@ impl Matrix {
             match fault {
                 Fault::Dead => {
                     let (from, to) = (Nodes::only(from), Nodes::only(to));
-                    world.network.cut(world.now, from, to, false, 0, FOREVER_MS);
+                    world.network.partition(world.now, from, to, false, 0, FOREVER_MS);
                 }
                 Fault::Stalls => world.uplinks.stalling.push((from, to)),
             }
@@ -104,14 +104,14 @@ impl Matrix {
     }
 
     /// Checks the first two invariants.
-    fn watch(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
+    fn check_invariants(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
         let ids: Vec<NodeId> = trial.ids().collect();
         let faulty: Vec<_> = self.0.iter().map(|(from, to, _)| (*from, *to)).collect();
         let can_commit = largest_linked_set(&ids, &faulty).len() >= majority(ids.len());
         // Dead links alone settle sooner, and `may-stop` must be right by then.
-        let lasting_ms = if self.stalls() { CONDITION_MS } else { REPORT_MS_MAX };
+        let lasting_ms = if self.has_stalls() { CONDITION_MS } else { REPORT_MS_MAX };
         for since_ms in (1..=lasting_ms / STEP_MS).map(|step| step * STEP_MS) {
-            trial.pass(STEP_MS)?;
+            trial.run_for(STEP_MS)?;
             let gap_ms = trial.world.now - trial.submitter.accepted_at().max(began);
             if can_commit && since_ms >= RECOVERY_MS_MAX.min(lasting_ms) && gap_ms > GAP_MS_MAX {
                 return Err(format!(
@@ -143,7 +143,7 @@ fn stop_if_approved(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, 
     let mut candidates = candidates.filter(|id| to_stop.is_none_or(|wanted| wanted == *id));
     let Some(id) = candidates.find(may_stop) else { return Ok(false) };
     trial.kill(id, FOREVER_MS);
-    trial.pass(STOPPED_MS)?;
+    trial.run_for(STOPPED_MS)?;
     match trial.world.now - trial.submitter.accepted_at() > GAP_MS_MAX {
         true => Err(format!(
             "no job was accepted after node {id} stopped; expected progress, because may-stop \
@@ -161,7 +161,7 @@ impl fmt::Display for Matrix {
 
 /// Returns the combination with this number. Its digits refer to the leader as the first node,
 /// so that the combinations differ whichever node was elected.
-fn combination(mut number: u64, trial: &Trial) -> Result<Matrix, Violation> {
+fn nth_combination(mut number: u64, trial: &Trial) -> Result<Matrix, Violation> {
     let leader = trial.leader()?;
     let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
     let mut faults = Vec::new();
@@ -183,8 +183,8 @@ pub(in crate::sim) fn run_every_combination() -> Result<(), Violation> {
     for number in 0..729 {
         for id in 1..=3 {
             let result = Trial::run(number, 3, &|trial| {
-                let matrix = combination(number, trial)?;
-                Ok((matrix.stalls(), matrix.run(trial, Some(NodeId(id)))?))
+                let matrix = nth_combination(number, trial)?;
+                Ok((matrix.has_stalls(), matrix.run(trial, Some(NodeId(id)))?))
             });
             let (_, (stalls, was_stopped)) =
                 result.map_err(|why| format!("combination {number}: {why}"))?;

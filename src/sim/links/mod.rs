@@ -9,7 +9,7 @@ pub(super) mod matrix;
 use fastrand::Rng;
 
 use crate::sim::actors::Actors;
-use crate::sim::faults::{Groups, Nodes, Victim, What};
+use crate::sim::faults::{FaultAction, Groups, Nodes, Victim};
 use crate::sim::links::matrix::Matrix;
 use crate::sim::submitter::Submitter;
 use crate::sim::violation::Violation;
@@ -32,10 +32,10 @@ pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
         .rng
         .u32(0..12)
     {
-        0 => bandwidth::crawl(trial),
+        0 => bandwidth::run_very_slow_links(trial),
         1 => bandwidth::restart_on_shared_uplink(trial),
         2 => bandwidth::slow_follower(trial),
-        _ => Matrix::draw(trial)?.run(trial, None).map(drop),
+        _ => Matrix::random(trial)?.run(trial, None).map(drop),
     });
     trial.map(|(report, ())| Some(report))
 }
@@ -80,7 +80,7 @@ impl Trial {
         let mut rng = Rng::with_seed(seed);
         let plan = Plan { seed: rng.u64(..), nodes, groups: Groups::NONE, only: None };
         let mut world = World::quiescent(plan);
-        world.actors = Actors::of_workers(&[], &mut rng, world.plan.nodes);
+        world.actors = Actors::with_workers(&[], &mut rng, world.plan.nodes);
         let mut trial = Self { world, submitter: Submitter::default(), rng, job_bytes: 0 };
         let result = trial.start().and_then(|()| body(&mut trial));
         let result = result.map_err(|why| format!("{why}\n{}", trial.describe()))?;
@@ -94,11 +94,11 @@ impl Trial {
                 status.level == Level::NEWEST && status.in_sync.len() == status.nodes.len()
             })
         };
-        self.wait(START_MS_MAX, "a healthy cluster to form", &is_formed)
+        self.wait_until(START_MS_MAX, "a healthy cluster to form", &is_formed)
     }
 
     /// Lets time pass while the client submits jobs.
-    fn pass(&mut self, ms: u64) -> Result<(), Violation> {
+    fn run_for(&mut self, ms: u64) -> Result<(), Violation> {
         for _ in 0..ms / STEP_MS {
             self.submitter.step(&mut self.world, self.job_bytes, &mut self.rng);
             self.world.run_for(STEP_MS)?;
@@ -106,7 +106,7 @@ impl Trial {
         Ok(())
     }
 
-    fn wait(
+    fn wait_until(
         &mut self,
         ms_max: u64,
         expected: &str,
@@ -117,7 +117,7 @@ impl Trial {
             if self.world.now >= deadline {
                 return Err(format!("timed out after {ms_max} ms; expected {expected}"));
             }
-            self.pass(STEP_MS)?;
+            self.run_for(STEP_MS)?;
         }
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Trial {
 
     fn kill(&mut self, id: NodeId, down_ms: u64) {
         let who = Victim::Of(Nodes::only(id));
-        self.world.inject_fault(What::Crash {
+        self.world.inject_fault(FaultAction::Crash {
             who,
             power: false,
             torn: false,
@@ -150,6 +150,6 @@ impl Trial {
     fn describe(&self) -> String {
         let findings = self.health().map(|it| it.findings).unwrap_or_default();
         let findings: String = findings.iter().map(|it| format!("  {it}\n")).collect();
-        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_refusal())
+        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_rejection())
     }
 }

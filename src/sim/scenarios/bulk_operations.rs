@@ -9,7 +9,7 @@ use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
-use crate::sim::actors::bulk::staged;
+use crate::sim::actors::bulk::staging_requests;
 use crate::sim::scenarios::Scenario;
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level, UniqueKey};
@@ -36,7 +36,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     for action in ACTIONS {
         scenario.rng.shuffle(&mut ids);
         let (chosen, _) = ids.split_at(scenario.rng.usize(JOBS * 3 / 4..=JOBS));
-        for request in staged(action, chosen, &mut scenario.rng) {
+        for request in staging_requests(action, chosen, &mut scenario.rng) {
             scenario.call(request)?;
         }
         scenario.wait_until("the bulk operation to finish", &|machine| {

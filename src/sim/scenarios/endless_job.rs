@@ -5,8 +5,8 @@
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::jobs::resources::MEMORY;
-use crate::queue::scheduler::PATIENCE_MS;
-use crate::sim::actors::resources::sized;
+use crate::queue::scheduler::BLOCKER_AGE_MS_MIN;
+use crate::sim::actors::resources::with_needs;
 use crate::sim::actors::worker::name;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
@@ -21,13 +21,13 @@ const FIRST_MS: u64 = 1_000;
 const SHORT_MS: std::ops::Range<u64> = 150..450;
 
 /// The large job must start within this time.
-const WAIT_MS_MAX: u64 = PATIENCE_MS + 4_000;
+const WAIT_MS_MAX: u64 = BLOCKER_AGE_MS_MIN + 4_000;
 
 /// How many short jobs are kept waiting.
 const BACKLOG: u64 = 5;
 
 fn needing_mib(mib: u64) -> Options {
-    sized(Options::default(), None, &[(MEMORY, mib << 20)])
+    with_needs(Options::default(), None, &[(MEMORY, mib << 20)])
 }
 
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {

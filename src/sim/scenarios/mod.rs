@@ -20,7 +20,7 @@ use crate::sim::actors::Actors;
 use crate::sim::actors::guard::Script;
 use crate::sim::actors::worker::name;
 use crate::sim::checks::leases::LeaseCounts;
-use crate::sim::event::{Asker, Caller, EventKind};
+use crate::sim::event::{Caller, EventKind, Requester};
 use crate::sim::faults::Groups;
 use crate::sim::violation::Violation;
 use crate::sim::world::{Plan, World, mix};
@@ -75,7 +75,7 @@ struct Scenario {
 impl Scenario {
     /// Starts the nodes and the workers with these numbers, and waits until all are ready.
     fn start(&mut self, level: Level, workers: &[u64]) -> Result<(), Violation> {
-        self.world.actors = Actors::of_workers(workers, &mut self.rng, self.world.plan.nodes);
+        self.world.actors = Actors::with_workers(workers, &mut self.rng, self.world.plan.nodes);
         self.world.limit_level(level);
         self.wait_until("the cluster to start", &|machine| {
             let is_live = |number: &u64| {
@@ -102,8 +102,11 @@ impl Scenario {
     fn call(&mut self, request: Request) -> Result<(), Violation> {
         let (deadline, name) = (self.world.now + DEADLINE_MS, request.name());
         let to = self.world.leader().ok_or("there is no leader; expected one")?;
-        let asker = Asker { caller: Caller::Submitter, corr: self.world.now };
-        self.world.later(1, EventKind::Ask { to, request: Box::new(request), asker });
+        let asker = Requester { caller: Caller::Submitter, corr: self.world.now };
+        self.world.schedule_after(
+            1,
+            EventKind::Request { to, request: Box::new(request), requester: asker },
+        );
         loop {
             self.poll(deadline, "a response to a request")?;
             match self.world.submitter_replies.pop() {

@@ -154,7 +154,7 @@ pub fn write(head: &Head, machine: &Machine, sink: &mut dyn Write) -> io::Result
 /// After an error, the sink has a partial copy.
 pub fn copy(source: &mut dyn Read, sink: &mut dyn Write) -> Result<Verified, BackupError> {
     let (mut reader, head) = Reader::open(source, sink)?;
-    while reader.record()?.is_some() {}
+    while reader.next_record()?.is_some() {}
     reader.finish(head)
 }
 
@@ -169,14 +169,14 @@ pub fn load<F: DiskFile>(file: F, name: &str) -> Result<(Verified, Machine), Bac
         return Err(BackupError::Newer(head.level));
     }
     let mut restore = Restore::new();
-    while let Some(record) = reader.record()? {
+    while let Some(record) = reader.next_record()? {
         let at = reader.at - record.len() as u64;
         let placed = Placed { bytes: &record, shelf: Some(&shelf), at };
-        restore.push_placed(&placed).map_err(|error| reader.damaged(error))?;
+        restore.push_placed(&placed).map_err(|error| reader.damaged_error(error))?;
     }
-    let machine = restore.finish().map_err(|error| reader.damaged(error))?;
+    let machine = restore.finish().map_err(|error| reader.damaged_error(error))?;
     if (machine.applied_index(), machine.level()) != (head.index, head.level) {
-        return Err(reader.damaged("its header does not match its contents"));
+        return Err(reader.damaged_error("its header does not match its contents"));
     }
     Ok((reader.finish(head)?, machine))
 }
@@ -217,16 +217,16 @@ impl<'a> Reader<'a> {
         if version != VERSION {
             return Err(BackupError::Version(version));
         }
-        let head = reader.record()?.ok_or_else(|| reader.damaged("it has no header"))?;
-        let head: Head = msgpack::decode(&head).map_err(|error| reader.damaged(error))?;
+        let head = reader.next_record()?.ok_or_else(|| reader.damaged_error("it has no header"))?;
+        let head: Head = msgpack::decode(&head).map_err(|error| reader.damaged_error(error))?;
         if head.term.0 > NUMBER_MAX / 2 {
-            return Err(reader.damaged("an invalid term"));
+            return Err(reader.damaged_error("an invalid term"));
         }
         Ok((reader, head))
     }
 
     /// Returns the next record; `None` after the last one.
-    fn record(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+    fn next_record(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
         self.record_at = self.at;
         let length = self.array()?;
         if length == END {
@@ -234,13 +234,13 @@ impl<'a> Reader<'a> {
         }
         let length = u32::from_le_bytes(length) as usize;
         if !(1..=RECORD_BYTES_MAX).contains(&length) {
-            return Err(self.damaged("a record has an invalid length"));
+            return Err(self.damaged_error("a record has an invalid length"));
         }
         let crc = u32::from_le_bytes(self.array()?);
         let mut record = vec![0; length];
         self.fill(&mut record)?;
         if crc32fast::hash(&record) != crc {
-            return Err(self.damaged("a record has a wrong checksum"));
+            return Err(self.damaged_error("a record has a wrong checksum"));
         }
         Ok(Some(record))
     }
@@ -248,11 +248,11 @@ impl<'a> Reader<'a> {
     fn finish(mut self, head: Head) -> Result<Verified, BackupError> {
         let computed = self.hash.clone().finalize();
         if self.array::<32>()? != computed.as_slice() {
-            return Err(self.damaged("its SHA-256 does not match"));
+            return Err(self.damaged_error("its SHA-256 does not match"));
         }
         self.record_at = self.at;
         if self.source.read(&mut [0]).map_err(BackupError::Read)? > 0 {
-            return Err(self.damaged("it has trailing data"));
+            return Err(self.damaged_error("it has trailing data"));
         }
         self.sink.flush().map_err(BackupError::Write)?;
         Ok(Verified { head, bytes: self.at })
@@ -273,7 +273,7 @@ impl<'a> Reader<'a> {
         self.sink.write_all(bytes).map_err(BackupError::Write)
     }
 
-    fn damaged(&self, what: impl ToString) -> BackupError {
+    fn damaged_error(&self, what: impl ToString) -> BackupError {
         BackupError::Damaged { offset: self.record_at, what: what.to_string() }
     }
 }

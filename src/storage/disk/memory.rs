@@ -48,7 +48,7 @@ enum Call {
 #[derive(Clone, Debug, Default)]
 struct Content {
     durable: Vec<u8>,
-    now: Vec<u8>,
+    visible: Vec<u8>,
     /// Sectors that the next sync writes. A failed sync also clears this set, as on Linux. A second
     /// sync then succeeds but writes nothing.
     dirty: BTreeSet<usize>,
@@ -59,33 +59,33 @@ impl Content {
     fn write(&mut self, bytes: &[u8], offset: u64) {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(bytes.len());
-        if self.now.len() < end {
-            self.now.resize(end, 0);
+        if self.visible.len() < end {
+            self.visible.resize(end, 0);
         }
-        if let Some(place) = self.now.get_mut(start..end) {
+        if let Some(place) = self.visible.get_mut(start..end) {
             place.copy_from_slice(bytes);
         }
         self.dirty.extend(start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
     }
 
     fn sync(&mut self) {
-        self.durable.resize(self.now.len(), 0);
+        self.durable.resize(self.visible.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
-            copy_sector(&mut self.durable, &self.now, sector);
+            copy_sector(&mut self.durable, &self.visible, sector);
         }
     }
 
-    fn of(bytes: Vec<u8>) -> Self {
-        Self { durable: bytes.clone(), now: bytes, ..Self::default() }
+    fn from_bytes(bytes: Vec<u8>) -> Self {
+        Self { durable: bytes.clone(), visible: bytes, ..Self::default() }
     }
 
     /// Simulates a torn write. Each sector randomly keeps its synced or its latest value, and so
     /// does the file's length.
     fn torn(&self, rng: &mut fastrand::Rng) -> Vec<u8> {
-        let length = if rng.bool() { self.now.len() } else { self.durable.len() };
+        let length = if rng.bool() { self.visible.len() } else { self.durable.len() };
         let mut torn = vec![0; length];
         for sector in 0..length.div_ceil(SECTOR_BYTES) {
-            let side = if rng.bool() { &self.now } else { &self.durable };
+            let side = if rng.bool() { &self.visible } else { &self.durable };
             copy_sector(&mut torn, side, sector);
         }
         torn
@@ -145,7 +145,7 @@ impl Memory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn of(
+    fn from_parts(
         contents: BTreeMap<u64, Content>,
         names: BTreeMap<String, u64>,
         durable_names: BTreeMap<String, u64>,
@@ -181,9 +181,9 @@ impl Memory {
         let contents = state
             .contents
             .iter()
-            .map(|(number, content)| (*number, Content::of(content.durable.clone())));
+            .map(|(number, content)| (*number, Content::from_bytes(content.durable.clone())));
         let names = state.durable_names.clone();
-        Self::of(contents.collect_map(), names.clone(), names, state.next)
+        Self::from_parts(contents.collect_map(), names.clone(), names, state.next)
     }
 
     /// Returns the directory after a power cut. Each unsynced sector and name survives at random.
@@ -194,7 +194,7 @@ impl Memory {
         let contents = state
             .contents
             .iter()
-            .map(|(number, content)| (*number, Content::of(content.torn(&mut rng))));
+            .map(|(number, content)| (*number, Content::from_bytes(content.torn(&mut rng))));
         let contents = contents.collect_map();
         let mut names = BTreeMap::new();
         for name in state.names.keys().chain(state.durable_names.keys()) {
@@ -205,7 +205,7 @@ impl Memory {
                 names.remove(name);
             }
         }
-        Self::of(contents, names.clone(), names, state.next)
+        Self::from_parts(contents, names.clone(), names, state.next)
     }
 
     /// Returns the number of unsynced files and names.
@@ -230,8 +230,8 @@ impl Memory {
         let mut contents = BTreeMap::new();
         for (number, content) in &state.contents {
             let keeps = !content.dirty.is_empty() && is_kept();
-            let bytes = if keeps { &content.now } else { &content.durable };
-            contents.insert(*number, Content::of(bytes.clone()));
+            let bytes = if keeps { &content.visible } else { &content.durable };
+            contents.insert(*number, Content::from_bytes(bytes.clone()));
         }
         let mut names = state.durable_names.clone();
         for name in state.changed_names() {
@@ -243,14 +243,14 @@ impl Memory {
                 None => names.remove(&name),
             };
         }
-        Self::of(contents, names.clone(), names, state.next)
+        Self::from_parts(contents, names.clone(), names, state.next)
     }
 
     #[must_use]
     pub fn bytes_of(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
         let content = state.contents.get(state.names.get(name)?)?;
-        Some(content.now.clone())
+        Some(content.visible.clone())
     }
 
     /// Returns the names of the files in a subdirectory.
@@ -266,8 +266,8 @@ impl Memory {
         let mut state = self.state();
         let Some(number) = state.names.get(name).copied() else { return };
         if let Some(content) = state.contents.get_mut(&number) {
-            change(&mut content.now);
-            *content = Content::of(std::mem::take(&mut content.now));
+            change(&mut content.visible);
+            *content = Content::from_bytes(std::mem::take(&mut content.visible));
         }
     }
 
@@ -286,11 +286,11 @@ impl Memory {
     pub fn copy(&self) -> Self {
         let state = self.state();
         let (names, durable_names) = (state.names.clone(), state.durable_names.clone());
-        Self::of(state.contents.clone(), names, durable_names, state.next)
+        Self::from_parts(state.contents.clone(), names, durable_names, state.next)
     }
 
     /// Performs a mutating call. A fault can skip the call or stop it halfway.
-    fn change(
+    fn mutate(
         &self,
         kind: Call,
         whole: impl FnOnce(&mut State),
@@ -328,7 +328,7 @@ impl Disk for Memory {
 
     fn create(&self, name: &str) -> io::Result<MemoryFile> {
         let mut content = 0;
-        self.change(
+        self.mutate(
             Call::Write,
             |state| {
                 content = state.next;
@@ -351,7 +351,7 @@ impl Disk for Memory {
         if !self.state().names.contains_key(from) {
             return Err(io::Error::from(io::ErrorKind::NotFound));
         }
-        self.change(
+        self.mutate(
             Call::Name,
             |state| {
                 if let Some(content) = state.names.remove(from) {
@@ -363,7 +363,7 @@ impl Disk for Memory {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change(Call::Name, |state| _ = state.names.remove(name), |_| {})
+        self.mutate(Call::Name, |state| _ = state.names.remove(name), |_| {})
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -375,16 +375,16 @@ impl Disk for Memory {
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
         // A directory exists only as a prefix of its files' names.
-        self.change(Call::Name, |_| {}, |_| {})
+        self.mutate(Call::Name, |_| {}, |_| {})
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
         let inside = format!("{name}/");
-        self.change(Call::Name, |state| state.sync_names(|name| name.starts_with(&inside)), |_| {})
+        self.mutate(Call::Name, |state| state.sync_names(|name| name.starts_with(&inside)), |_| {})
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.change(Call::Name, |state| state.sync_names(|name| !name.contains('/')), |_| {})
+        self.mutate(Call::Name, |state| state.sync_names(|name| !name.contains('/')), |_| {})
     }
 }
 
@@ -395,7 +395,7 @@ impl DiskFile for MemoryFile {
         if content.is_some_and(|content| content.is_unreadable) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let content = content.map_or(&[][..], |content| &content.now);
+        let content = content.map_or(&[][..], |content| &content.visible);
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         io::Read::read(&mut content.get(start..).unwrap_or_default(), buffer)
     }
@@ -410,7 +410,7 @@ impl DiskFile for MemoryFile {
         };
         // Any part of an interrupted write may reach the disk. Here the first half does.
         let half = bytes.get(..bytes.len() / 2).unwrap_or_default();
-        self.disk.change(
+        self.disk.mutate(
             Call::Write,
             |state| write(state, bytes, false),
             |state| write(state, half, true),
@@ -418,7 +418,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let synced = self.disk.change(
+        let synced = self.disk.mutate(
             Call::Sync,
             |state| {
                 if let Some(content) = state.contents.get_mut(&self.content) {
@@ -437,7 +437,7 @@ impl DiskFile for MemoryFile {
 
     fn size(&self) -> io::Result<u64> {
         let state = self.disk.state();
-        Ok(state.contents.get(&self.content).map_or(0, |content| content.now.len() as u64))
+        Ok(state.contents.get(&self.content).map_or(0, |content| content.visible.len() as u64))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<bool> {
@@ -446,12 +446,12 @@ impl DiskFile for MemoryFile {
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.disk.change(
+        self.disk.mutate(
             Call::Write,
             |state| {
                 if let Some(content) = state.contents.get_mut(&self.content) {
-                    let from = content.now.len().min(bytes) / SECTOR_BYTES;
-                    content.now.resize(bytes, 0);
+                    let from = content.visible.len().min(bytes) / SECTOR_BYTES;
+                    content.visible.resize(bytes, 0);
                     content.dirty.extend(from..bytes.div_ceil(SECTOR_BYTES));
                 }
             },

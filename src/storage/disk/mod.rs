@@ -25,7 +25,7 @@ pub type Hears = dyn Fn(String) + Send + Sync;
 /// Holds the record of damaged files and a weak handle to the failure callback.
 #[derive(Clone, Default)]
 pub struct Alarm {
-    hears: Option<Weak<Hears>>,
+    callback: Option<Weak<Hears>>,
     damage: Arc<Damage>,
 }
 
@@ -38,19 +38,19 @@ impl fmt::Debug for Alarm {
 impl Alarm {
     #[must_use]
     pub fn to(hears: &Arc<Hears>) -> Self {
-        Self { hears: Some(Arc::downgrade(hears)), damage: Arc::default() }
+        Self { callback: Some(Arc::downgrade(hears)), damage: Arc::default() }
     }
 
     /// Reports a fatal failure to the callback. Logs the failure if the callback is gone.
     pub fn raise(&self, what: String) {
-        match self.hears.as_ref().and_then(Weak::upgrade) {
+        match self.callback.as_ref().and_then(Weak::upgrade) {
             Some(hears) => hears(what),
             None => log::error!("{what}"),
         }
     }
 
     /// Reports a damaged file for repair, or raises the alarm if repair is not enabled.
-    pub(super) fn damaged(&self, file: DataFile, what: String) {
+    pub(super) fn report_damage(&self, file: DataFile, what: String) {
         if !self.damage.report(file, &what) {
             self.raise(what);
         }
@@ -176,21 +176,21 @@ impl Directory {
         if let Some(handle) = &*slot {
             return Ok(Arc::clone(handle));
         }
-        let handle = self.open_by(|| File::open(self.path()))?;
+        let handle = self.open_with_reserve(|| File::open(self.path()))?;
         Ok(Arc::clone(slot.insert(Arc::new(handle))))
     }
 
     /// Continues in a new directory at the same path, after the old one was deleted.
     pub(super) fn recreate(&self) -> io::Result<()> {
         self.make_dir("")?;
-        let handle = self.open_by(|| File::open(self.path()))?;
+        let handle = self.open_with_reserve(|| File::open(self.path()))?;
         *self.0.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(handle));
         Ok(())
     }
 
     /// Calls `open`, and uses the reserve if needed. Retries the call, because another thread or
     /// process may briefly hold the last descriptor.
-    fn open_by<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn open_with_reserve<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut waited = Duration::ZERO;
         loop {
             let error = match open() {
@@ -214,7 +214,7 @@ impl Directory {
     /// Opens a log or snapshot file, and refills the reserve if possible.
     fn open_file(&self, name: &str, options: &OpenOptions) -> io::Result<File> {
         let path = self.path().join(name);
-        let file = self.open_by(|| options.open(&path))?;
+        let file = self.open_with_reserve(|| options.open(&path))?;
         let mut reserve = self.reserve();
         while reserve.len() < RESERVE_FILES {
             let Ok(place) = File::open(self.path()) else { break };
@@ -256,7 +256,7 @@ impl Disk for Directory {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.open_by(|| fs::read_dir(self.path()))? {
+        for entry in self.open_with_reserve(|| fs::read_dir(self.path()))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -271,7 +271,7 @@ impl Disk for Directory {
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
-        self.open_by(|| File::open(self.path().join(name)))?.sync_all()
+        self.open_with_reserve(|| File::open(self.path().join(name)))?.sync_all()
     }
 
     fn sync_dir(&self) -> io::Result<()> {

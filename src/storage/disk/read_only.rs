@@ -36,7 +36,7 @@ impl ReadOnly {
     }
 }
 
-fn refused<T>() -> io::Result<T> {
+fn read_only_error<T>() -> io::Result<T> {
     Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem))
 }
 
@@ -44,7 +44,7 @@ impl Disk for ReadOnly {
     type File = File;
 
     fn create(&self, _name: &str) -> io::Result<File> {
-        refused()
+        read_only_error()
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
@@ -52,11 +52,11 @@ impl Disk for ReadOnly {
     }
 
     fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn remove(&self, _name: &str) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -64,14 +64,14 @@ impl Disk for ReadOnly {
     }
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn sync_inner(&self, _name: &str) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 }

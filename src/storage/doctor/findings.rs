@@ -25,7 +25,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(in crate::storage) fn file(
+    pub(in crate::storage) fn in_file(
         kind: Kind,
         file: impl Into<String>,
         what: impl Into<String>,
@@ -33,7 +33,12 @@ impl Finding {
         Self { kind, file: file.into(), offset: None, what: what.into() }
     }
 
-    pub(in crate::storage) fn at(kind: Kind, file: String, offset: u64, what: String) -> Self {
+    pub(in crate::storage) fn at_offset(
+        kind: Kind,
+        file: String,
+        offset: u64,
+        what: String,
+    ) -> Self {
         Self { kind, file, offset: Some(offset), what }
     }
 }

@@ -68,25 +68,29 @@ pub(in crate::storage) fn read_log<D: Disk>(
     salt: Option<u64>,
     numbers: &BTreeSet<u64>,
 ) -> LogView {
-    let mut reading = Reading::default();
+    let mut reading = LogScan::default();
     let mut before: Option<u64> = None;
     for &number in numbers {
         if let Some(before) = before.filter(|before| before + 1 < number) {
             // A gap in the record numbers is expected here.
             reading.is_broken = true;
             for gone in (before + 1..number).take(FINDINGS_MAX) {
-                reading.find(Finding::file(Kind::Missing, segment_name(gone), "it is missing"));
+                reading.add_finding(Finding::in_file(
+                    Kind::Missing,
+                    segment_name(gone),
+                    "it is missing",
+                ));
             }
         }
         before = Some(number);
-        reading.segment(disk, salt, number);
+        reading.scan_segment(disk, salt, number);
     }
     reading.view
 }
 
 /// The state of the scan.
 #[derive(Default)]
-struct Reading {
+struct LogScan {
     view: LogView,
     /// The number of the last record.
     seq: Option<u64>,
@@ -94,21 +98,21 @@ struct Reading {
     is_broken: bool,
 }
 
-impl Reading {
-    fn find(&mut self, finding: Finding) {
+impl LogScan {
+    fn add_finding(&mut self, finding: Finding) {
         if self.view.findings.len() < FINDINGS_MAX {
             self.view.findings.push(finding);
         }
     }
 
-    fn segment<D: Disk>(&mut self, disk: &D, salt: Option<u64>, number: u64) {
+    fn scan_segment<D: Disk>(&mut self, disk: &D, salt: Option<u64>, number: u64) {
         let name = segment_name(number);
         let bytes = match read_whole(disk, &name) {
             Ok(bytes) => bytes,
             Err(error) => {
                 let what = format!("it cannot be read: {error}");
                 self.is_broken = true;
-                return self.find(Finding::file(Kind::Damage, name, what));
+                return self.add_finding(Finding::in_file(Kind::Damage, name, what));
             }
         };
         // A running node has just released the file, and may be reusing it.
@@ -127,34 +131,34 @@ impl Reading {
         };
         if let Some(salt) = salt {
             let found = self.view.findings.len();
-            let is_torn = self.records(&bytes, Place { salt, segment: number }, &mut segment);
+            let is_torn = self.scan_records(&bytes, Place { salt, segment: number }, &mut segment);
             segment.state = match (found < self.view.findings.len(), is_torn) {
                 (true, _) => SegmentState::Damaged,
                 (false, true) => SegmentState::Torn,
                 (false, false) if segment.records == 0 => SegmentState::Spare,
                 (false, false) => SegmentState::Whole,
             };
-            self.close_former(&segment);
+            self.recheck_previous(&segment);
         }
         self.view.segments.push(segment);
     }
 
     /// Reads all records of a segment. Returns whether the segment ends in a torn write.
-    fn records(&mut self, bytes: &[u8], place: Place, segment: &mut Segment) -> bool {
+    fn scan_records(&mut self, bytes: &[u8], place: Place, segment: &mut Segment) -> bool {
         let name = segment_name(segment.number);
         let mut at = 0;
         loop {
             let rest = bytes.get(at..).unwrap_or_default();
             let found = read_next(rest, place, self.seq.filter(|_| at > 0 && !self.is_broken));
             if let Found::Record(record) = found {
-                self.record(record, &name, at as u64, segment);
+                self.scan_record(record, &name, at as u64, segment);
                 at += record.len();
                 continue;
             }
             segment.used_bytes = at as u64;
             let what = found.what();
             if found == Found::Cut {
-                self.find(Finding::at(Kind::Damage, name, at as u64, what.into()));
+                self.add_finding(Finding::at_offset(Kind::Damage, name, at as u64, what.into()));
                 self.is_broken = true;
                 return false;
             }
@@ -162,13 +166,13 @@ impl Reading {
                 return found.is_torn(at);
             };
             let what = format!("{what}; the next intact record begins at byte {}", at + behind);
-            self.find(Finding::at(Kind::Damage, name.clone(), at as u64, what));
+            self.add_finding(Finding::at_offset(Kind::Damage, name.clone(), at as u64, what));
             self.is_broken = true;
             at += behind;
         }
     }
 
-    fn record(&mut self, record: Record<'_>, name: &str, at: u64, segment: &mut Segment) {
+    fn scan_record(&mut self, record: Record<'_>, name: &str, at: u64, segment: &mut Segment) {
         if let Some(before) = self.seq
             && record.seq != before + 1
             && !self.is_broken
@@ -179,7 +183,7 @@ impl Reading {
                 Some(former) => (segment_name(former.number), former.used_bytes),
                 None => (name.to_owned(), at),
             };
-            self.find(Finding::at(Kind::Damage, file, at, what));
+            self.add_finding(Finding::at_offset(Kind::Damage, file, at, what));
         }
         self.is_broken = false;
         self.seq = Some(record.seq);
@@ -202,13 +206,13 @@ impl Reading {
                 Unreadable::Damaged(_) => Kind::Damage,
                 Unreadable::Unknown(_) => Kind::Version,
             };
-            self.find(Finding::at(kind, name.to_owned(), at, why.what().to_owned()));
+            self.add_finding(Finding::at_offset(kind, name.to_owned(), at, why.what().to_owned()));
         }
     }
 
     /// Rechecks the previous segment, which now has a successor. A starting node makes the same
     /// check.
-    fn close_former(&mut self, segment: &Segment) {
+    fn recheck_previous(&mut self, segment: &Segment) {
         let Some(former) = self.view.segments.last_mut() else { return };
         if former.number + 1 != segment.number {
             return;
@@ -225,7 +229,7 @@ impl Reading {
             return;
         }
         let what = format!("a record is missing before {}", segment_name(segment.number));
-        self.find(Finding::at(Kind::Damage, file, at, what));
+        self.add_finding(Finding::at_offset(Kind::Damage, file, at, what));
     }
 }
 

@@ -18,7 +18,7 @@ use crate::storage::identity::{self, Identity};
 use crate::storage::log::segment_name;
 use crate::storage::recover::{Survey, segment_number};
 use crate::storage::snapshot::file::{read_head, scan};
-use crate::storage::snapshot::{SnapshotError, index_in, name_of};
+use crate::storage::snapshot::{SnapshotError, index_from_name, name_of};
 use crate::types::{Index, Term};
 
 /// A snapshot file.
@@ -137,7 +137,7 @@ struct Names {
 }
 
 impl Names {
-    fn of(names: Vec<String>) -> Self {
+    fn classify(names: Vec<String>) -> Self {
         let mut sorted = Self::default();
         for name in names {
             if name == identity::NAME {
@@ -174,7 +174,7 @@ impl Names {
 /// Inspects a directory without changing it. An unreadable file is a finding, not an error. Returns
 /// [`Foreign`] if the directory does not belong to a node.
 pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
-    let names = Names::of(disk.list()?);
+    let names = Names::classify(disk.list()?);
     if let Some(foreign) = names.foreign() {
         return Ok(Err(foreign));
     }
@@ -187,9 +187,9 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
         log,
         first_index: None,
         snapshots: Vec::new(),
-        transfers: sized(disk, &names.transfers),
-        leftovers: sized(disk, &names.leftovers),
-        others: sized(disk, &names.others),
+        transfers: with_sizes(disk, &names.transfers),
+        leftovers: with_sizes(disk, &names.leftovers),
+        others: with_sizes(disk, &names.others),
         findings,
         starts: false,
         advice: Advice::Nothing,
@@ -238,15 +238,15 @@ impl Report {
         };
         if identity.begun && survey.is_blank() {
             let what = "all of its records are missing, so the term and votes are lost";
-            self.findings.push(Finding::file(Kind::Missing, "the log", what));
+            self.findings.push(Finding::in_file(Kind::Missing, "the log", what));
             return false;
         }
         let first = survey.first_index();
         self.first_index = Some(first);
         if let Some(what) = survey.missing_tail(identity) {
             self.findings.push(match survey.missing_segment(identity) {
-                Some(number) => Finding::file(Kind::Missing, segment_name(number), what),
-                None => Finding::file(Kind::Damage, "the log", what),
+                Some(number) => Finding::in_file(Kind::Missing, segment_name(number), what),
+                None => Finding::in_file(Kind::Damage, "the log", what),
             });
             for segment in self.log.segments.iter_mut().filter(|it| it.state == SegmentState::Torn)
             {
@@ -257,7 +257,7 @@ impl Report {
         let reach = self.snapshots.iter().map(|snapshot| snapshot.index).max();
         if first > reach.unwrap_or_default().next() {
             let what = format!("it begins at {first}, and no snapshot covers the earlier entries");
-            self.findings.push(Finding::file(Kind::Missing, "the log", what));
+            self.findings.push(Finding::in_file(Kind::Missing, "the log", what));
             return false;
         }
         true
@@ -283,11 +283,11 @@ impl Report {
     /// Adds a startup error, unless it was already found.
     fn add_if_new(&mut self, error: OpenError) {
         let finding = if let OpenError::Damaged { file, offset, what } = error {
-            Finding::at(Kind::Damage, file, offset, what)
+            Finding::at_offset(Kind::Damage, file, offset, what)
         } else if let OpenError::Io { path, error } = error {
-            Finding::file(Kind::Damage, path, format!("it cannot be read: {error}"))
+            Finding::in_file(Kind::Damage, path, format!("it cannot be read: {error}"))
         } else {
-            Finding::file(Kind::Damage, "the log", error.to_string())
+            Finding::in_file(Kind::Damage, "the log", error.to_string())
         };
         let is_place = finding.offset.is_some();
         let same = |known: &Finding| {
@@ -306,15 +306,15 @@ fn read_identity<D: Disk>(disk: &D, exists: bool, findings: &mut Vec<Finding>) -
             Err(error) => error,
         };
         if let OpenError::Identity { file, what } = error {
-            Finding::file(Kind::Identity, file, what)
+            Finding::in_file(Kind::Identity, file, what)
         } else if let OpenError::Io { path, error } = error {
-            Finding::file(Kind::Identity, path, format!("it cannot be read: {error}"))
+            Finding::in_file(Kind::Identity, path, format!("it cannot be read: {error}"))
         } else {
-            Finding::file(Kind::Version, identity::NAME, error.to_string())
+            Finding::in_file(Kind::Version, identity::NAME, error.to_string())
         }
     } else {
         let what = "it is missing, but the directory has other raftq files";
-        Finding::file(Kind::Identity, identity::NAME, what)
+        Finding::in_file(Kind::Identity, identity::NAME, what)
     };
     findings.push(finding);
     None
@@ -325,21 +325,21 @@ fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding
     let mut view = SnapshotView {
         name: name.into(),
         bytes: 0,
-        index: index_in(name),
+        index: index_from_name(name),
         term: None,
         records: None,
     };
     let fault = match inspect_snapshot(disk, name, &mut view) {
         Ok(()) => return (view, None),
         Err(SnapshotError::Damaged { offset, what, .. }) => {
-            Finding::at(Kind::Damage, name.into(), offset, what)
+            Finding::at_offset(Kind::Damage, name.into(), offset, what)
         }
         Err(
             error @ (SnapshotError::OutOfOrder { .. }
             | SnapshotError::NoTransfer
             | SnapshotError::Refused { .. }
             | SnapshotError::Io(_)),
-        ) => Finding::file(Kind::Damage, name, error.to_string()),
+        ) => Finding::in_file(Kind::Damage, name, error.to_string()),
     };
     view.records = None;
     (view, Some(fault))
@@ -369,7 +369,7 @@ fn inspect_snapshot<D: Disk>(
 }
 
 /// Pairs each name with its file's size. The size is 0 if the file cannot be opened.
-fn sized<D: Disk>(disk: &D, names: &[String]) -> Vec<Named> {
+fn with_sizes<D: Disk>(disk: &D, names: &[String]) -> Vec<Named> {
     let size = |name: &str| disk.open(name).and_then(|file| file.size()).unwrap_or_default();
     names.iter().map(|name| Named { name: name.clone(), bytes: size(name) }).collect()
 }

@@ -68,7 +68,7 @@ pub enum Pace<'a> {
 }
 
 /// A segment's maximum overhead for a batch: its initial items and the blank header.
-const HEAD_BYTES: u64 = 64;
+const HEADER_OVERHEAD_BYTES: u64 = 64;
 
 /// At most this many released files are parked (kept for reuse). Further files are deleted, so that
 /// disk space is freed when the log shrinks.
@@ -122,7 +122,8 @@ pub fn make_segment<D: Disk>(
         None => {
             let name = temporary_name(number);
             let file = disk.create(&name)?;
-            write_zeroes(&file, 0, bytes, pace).map_err(|error| discard(disk, &name, error))?;
+            write_zeroes(&file, 0, bytes, pace)
+                .map_err(|error| discard_if_disk_full(disk, &name, error))?;
             Parked { name, file }
         }
     };
@@ -134,7 +135,7 @@ pub fn make_segment<D: Disk>(
 }
 
 /// Removes a segment's unfinished file if the disk is full, so that it does not keep the disk full.
-fn discard(disk: &impl Disk, name: &str, error: io::Error) -> io::Error {
+fn discard_if_disk_full(disk: &impl Disk, name: &str, error: io::Error) -> io::Error {
     match is_out_of_space(&error) {
         true => remove_if_present(disk, name).err().unwrap_or(error),
         false => error,
@@ -262,10 +263,10 @@ pub struct Log<D: Disk> {
     pub(super) number: u64,
     pub(super) file: Arc<D::File>,
     pub(super) bytes: u64,
-    pub(super) at: u64,
+    pub(super) offset: u64,
     /// The last record's number and offset.
     pub(super) seq: u64,
-    pub(super) last_at: u64,
+    pub(super) last_offset: u64,
     pub(super) hard: HardState,
     pub(super) commit_index: Index,
     pub(super) builder: RecordBuilder,
@@ -297,16 +298,16 @@ impl<D: Disk> Log<D> {
         batch: &Persist,
         segments: &mut dyn Segments<D::File>,
     ) -> io::Result<Cost> {
-        self.check(batch)?;
+        self.check_contiguous(batch)?;
         self.hard = batch.hard_state.unwrap_or(self.hard);
         self.commit_index = self.commit_index.max(batch.commit_index);
-        self.build(batch);
+        self.build_record(batch);
         if !self.has_room() {
-            self.roll(self.builder.bytes() + HEAD_BYTES, segments)?;
+            self.roll(self.builder.bytes() + HEADER_OVERHEAD_BYTES, segments)?;
         }
-        if self.at == 0 {
+        if self.offset == 0 {
             let last = lock(&self.shared).blocks.last_index();
-            self.begin();
+            self.begin_record();
             self.builder.add(&Item::Base(last));
             self.builder.add(&Item::HardState(self.hard));
             self.add_body(batch);
@@ -314,13 +315,13 @@ impl<D: Disk> Log<D> {
         let place = Place { salt: self.salt, segment: self.number };
         let length = self.builder.bytes();
         let fatal = |error| if is_out_of_space(&error) { io::Error::other(error) } else { error };
-        self.file.write_at(self.builder.finish(place, self.seq + 1), self.at).map_err(fatal)?;
+        self.file.write_at(self.builder.finish(place, self.seq + 1), self.offset).map_err(fatal)?;
         let (synced, sync) = timed(|| self.file.sync());
         synced.map_err(fatal)?;
         self.seq += 1;
-        self.last_at = self.at;
-        self.note(batch, self.at, self.at + length)?;
-        self.at += length;
+        self.last_offset = self.offset;
+        self.record_position(batch, self.offset, self.offset + length)?;
+        self.offset += length;
         Ok(Cost { bytes: length, sync })
     }
 
@@ -329,27 +330,27 @@ impl<D: Disk> Log<D> {
     /// or end of a segment. Errors have the same meaning as in [`Log::append`].
     pub fn seal(&mut self) -> io::Result<()> {
         self.builder.begin();
-        if self.at == 0 || !self.has_room() {
+        if self.offset == 0 || !self.has_room() {
             return Ok(());
         }
         let place = Place { salt: self.salt, segment: self.number };
         let length = self.builder.bytes();
-        self.file.write_at(self.builder.finish(place, self.seq + 1), self.at)?;
+        self.file.write_at(self.builder.finish(place, self.seq + 1), self.offset)?;
         self.file.sync()?;
         self.seq += 1;
-        self.last_at = self.at;
-        self.at += length;
+        self.last_offset = self.offset;
+        self.offset += length;
         Ok(())
     }
 
     /// Returns whether the segment has room for the current record and a blank header.
     fn has_room(&self) -> bool {
-        self.at + self.builder.bytes() + HEADER_BYTES as u64 <= self.bytes
+        self.offset + self.builder.bytes() + HEADER_BYTES as u64 <= self.bytes
     }
 
     /// Checks that a batch leaves no gap in the log. On disk, a gap would look like damage at the
     /// next start.
-    fn check(&self, batch: &Persist) -> io::Result<()> {
+    fn check_contiguous(&self, batch: &Persist) -> io::Result<()> {
         let Some(first) = batch.entries.first() else { return Ok(()) };
         let (base, last) = match &batch.reset {
             Some(meta) => (meta.index, meta.index),
@@ -373,13 +374,13 @@ impl<D: Disk> Log<D> {
         )))
     }
 
-    fn begin(&mut self) {
+    fn begin_record(&mut self) {
         self.builder.begin();
         self.large.clear();
     }
 
-    fn build(&mut self, batch: &Persist) {
-        self.begin();
+    fn build_record(&mut self, batch: &Persist) {
+        self.begin_record();
         if let Some(hard) = batch.hard_state {
             self.builder.add(&Item::HardState(hard));
         }
@@ -409,7 +410,7 @@ impl<D: Disk> Log<D> {
             bytes = bytes_min;
         }
         self.file = Arc::new(file);
-        (self.number, self.bytes, self.at) = (number, bytes, 0);
+        (self.number, self.bytes, self.offset) = (number, bytes, 0);
         let mut catalogue = lock(&self.shared);
         catalogue.segments.insert(number, (Some(Arc::clone(&self.file)), bytes));
         let former =
@@ -421,7 +422,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Records a batch's position in the catalogue.
-    fn note(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
+    fn record_position(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
         let mut catalogue = lock(&self.shared);
         if let Some(meta) = &batch.reset {
             catalogue.blocks.reset(meta.index);
@@ -471,7 +472,7 @@ impl<D: Disk> Log<D> {
             }
             let covered = catalogue.blocks.last_in(number).is_none_or(|last| last <= up_to);
             let closed = catalogue.segments.range(number + 1..self.number);
-            let younger = closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.at;
+            let younger = closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.offset;
             let is_wanted =
                 keeps && younger < self.options.log_keep_bytes && Some(number) > self.retired;
             if !covered || is_wanted {
@@ -525,7 +526,7 @@ impl<D: Disk> Log<D> {
 
     /// Continues in a new segment.
     pub(super) fn start_segment(&mut self, segments: &mut dyn Segments<D::File>) -> io::Result<()> {
-        self.roll(2 * HEAD_BYTES, segments)?;
+        self.roll(2 * HEADER_OVERHEAD_BYTES, segments)?;
         // A segment's first record repeats the term and vote, because older segments will be
         // released.
         self.append(&Persist::default(), segments).map(drop)
@@ -554,7 +555,7 @@ impl<D: Disk> Log<D> {
     /// overwritten the file, a restart would find a valid but shorter log.
     pub(super) fn has_last_record(&self) -> bool {
         let place = Place { salt: self.salt, segment: self.number };
-        read_up_to(&*self.file, self.last_at, HEADER_BYTES).is_ok_and(|header| {
+        read_up_to(&*self.file, self.last_offset, HEADER_BYTES).is_ok_and(|header| {
             let found = read_next(&header, place, self.seq.checked_sub(1));
             header.len() == HEADER_BYTES && matches!(found, Found::Record(_) | Found::Cut)
         })
@@ -596,7 +597,7 @@ impl<D: Disk> Log<D> {
     /// Returns the segment number and offset of the next record.
     #[must_use]
     pub fn position(&self) -> (u64, u64) {
-        (self.number, self.at)
+        (self.number, self.offset)
     }
 
     /// Returns the number of the current segment.
@@ -608,7 +609,7 @@ impl<D: Disk> Log<D> {
     /// Returns the bytes used in the current segment.
     #[must_use]
     pub fn filled(&self) -> u64 {
-        self.at
+        self.offset
     }
 
     /// Returns the size of all older segments plus the used part of the current one.
@@ -616,7 +617,7 @@ impl<D: Disk> Log<D> {
     pub fn used_bytes(&self) -> u64 {
         let catalogue = lock(&self.shared);
         let closed = catalogue.segments.range(..self.number);
-        closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.at
+        closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.offset
     }
 }
 

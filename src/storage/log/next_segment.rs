@@ -8,7 +8,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_out_of_space;
-use crate::storage::log::{Pace, Parked, Segments, discard, make_segment, temporary_name};
+use crate::storage::log::{
+    Pace, Parked, Segments, discard_if_disk_full, make_segment, temporary_name,
+};
 
 /// If a segment's appends have at least this average size, new segments are only allocated, not
 /// filled with zeroes. Zeroes save a journal commit per sync, but double the bytes written. On ext4
@@ -23,10 +25,10 @@ struct Request<F> {
 }
 
 pub(in crate::storage) struct Background<F> {
-    asks: Sender<Request<F>>,
-    made: Receiver<io::Result<F>>,
+    requests: Sender<Request<F>>,
+    prepared: Receiver<io::Result<F>>,
     /// The segment that was requested and not yet collected.
-    asked: Option<u64>,
+    requested: Option<u64>,
     /// A failure is reported only when the log needs the segment.
     spare: Option<io::Result<F>>,
     /// The bytes used in the current segment ([`Pace::Ahead`]).
@@ -46,8 +48,8 @@ impl<F: DiskFile> Background<F> {
         spare: Option<F>,
         life: impl Send + 'static,
     ) -> io::Result<Self> {
-        let (asks, asked) = bounded::<Request<F>>(1);
-        let (hand, made) = bounded(1);
+        let (requests, asked) = bounded::<Request<F>>(1);
+        let (hand, prepared) = bounded(1);
         let filled = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&filled);
         D::spawn("disk-prepare", move || {
@@ -57,17 +59,17 @@ impl<F: DiskFile> Background<F> {
                     None if is_bulk => allocate(&disk, number, bytes),
                     parked => Ok(parked),
                 };
-                let made = file
+                let prepared = file
                     .and_then(|file| make_segment(&disk, number, bytes, Pace::Ahead(&seen), file));
-                if hand.send(made).is_err() {
+                if hand.send(prepared).is_err() {
                     return;
                 }
             }
         })?;
         Ok(Self {
-            asks,
-            made,
-            asked: None,
+            requests,
+            prepared,
+            requested: None,
             spare: spare.map(Ok),
             filled,
             appends: 0,
@@ -77,7 +79,7 @@ impl<F: DiskFile> Background<F> {
     }
 
     /// Records an append of `bytes`, after which `filled` bytes of the current segment are used.
-    pub(in crate::storage) fn appended(&mut self, bytes: u64, filled: u64) {
+    pub(in crate::storage) fn record_append(&mut self, bytes: u64, filled: u64) {
         self.appends += 1;
         self.appended_bytes += bytes;
         self.filled.store(filled, Ordering::Relaxed);
@@ -85,8 +87,8 @@ impl<F: DiskFile> Background<F> {
 
     /// Returns the next segment if it is ready.
     pub(in crate::storage) fn spare(&mut self) -> Option<&F> {
-        if let Ok(made) = self.made.try_recv() {
-            (self.asked, self.spare) = (None, Some(made));
+        if let Ok(made) = self.prepared.try_recv() {
+            (self.requested, self.spare) = (None, Some(made));
         }
         self.spare.as_ref()?.as_ref().ok()
     }
@@ -96,7 +98,7 @@ impl<F: DiskFile> Background<F> {
     }
 
     /// Lets [`Background::prepare`] try again if the disk had no space for the next segment.
-    pub(in crate::storage) fn forget_failure(&mut self) {
+    pub(in crate::storage) fn clear_failure(&mut self) {
         self.spare();
         self.spare.take_if(|made| made.as_ref().is_err_and(is_out_of_space));
     }
@@ -108,20 +110,20 @@ impl<F: DiskFile> Background<F> {
         }
         self.filled.store(u64::MAX, Ordering::Relaxed);
         self.prepare(number, parked);
-        self.asked = None;
-        self.made.recv().map_err(io::Error::other)?
+        self.requested = None;
+        self.prepared.recv().map_err(io::Error::other)?
     }
 
     /// Requests a segment unless one is ready or being prepared. Reuses a parked file if possible.
     pub(in crate::storage) fn prepare(&mut self, number: u64, parked: &mut Vec<Parked<F>>) {
         if self.spare.is_none()
-            && self.asked.is_none()
+            && self.requested.is_none()
             && self
-                .asks
+                .requests
                 .try_send(Request { number, parked: parked.pop(), is_bulk: self.is_bulk })
                 .is_ok()
         {
-            self.asked = Some(number);
+            self.requested = Some(number);
         }
     }
 }
@@ -130,7 +132,7 @@ impl<F: DiskFile> Segments<F> for Background<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
         self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);
-        self.forget_failure();
+        self.clear_failure();
         match self.take(number, parked) {
             // Another process deleted the temporary file, which held no data.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -145,7 +147,7 @@ impl<F: DiskFile> Segments<F> for Background<F> {
 fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Parked<D::File>>> {
     let name = temporary_name(number);
     let file = disk.create(&name)?;
-    if !file.allocate(bytes).map_err(|error| discard(disk, &name, error))? {
+    if !file.allocate(bytes).map_err(|error| discard_if_disk_full(disk, &name, error))? {
         return Ok(None);
     }
     file.sync()?;

@@ -51,7 +51,7 @@ impl<F: DiskFile> LogScrubber<F> {
         lock(&self.catalogue).segments.keys().copied().collect()
     }
 
-    pub(crate) fn has(&self, segment: u64) -> bool {
+    pub(crate) fn has_segment(&self, segment: u64) -> bool {
         lock(&self.catalogue).segments.contains_key(&segment)
     }
 
@@ -74,21 +74,25 @@ impl<F: DiskFile> LogScrubber<F> {
         segment: u64,
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> io::Result<()> {
-        let Err(error) = self.walk(segment, progress) else { return Ok(()) };
+        let Err(error) = self.verify_records(segment, progress) else { return Ok(()) };
         let is_damage = is_unreadable(&error)
             || matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound);
         if !is_damage {
             return Err(error);
         }
-        if self.has(segment) {
+        if self.has_segment(segment) {
             let alarm = lock(&self.catalogue).alarm.clone();
             let what = format!("{} cannot be read: {error}", segment_name(segment));
-            alarm.damaged(DataFile::Segment(segment), what);
+            alarm.report_damage(DataFile::Segment(segment), what);
         }
         Ok(())
     }
 
-    fn walk(&self, segment: u64, progress: &mut dyn FnMut(u64) -> bool) -> io::Result<()> {
+    fn verify_records(
+        &self,
+        segment: u64,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> io::Result<()> {
         let last = lock(&self.catalogue).blocks.last_through(segment);
         let end = last.filter(|block| block.segment == segment).map_or(0, |block| block.to);
         let place = Place { salt: self.salt, segment };

@@ -33,8 +33,8 @@ pub struct SnapshotFile {
 pub type Push<'a> = dyn FnMut(&Placed<'_>) -> Result<(), String> + 'a;
 
 const MAGIC: &[u8; 8] = b"RQSNAP01";
-const HEAD_BYTES: usize = 36;
-const RECORD_HEAD_BYTES: u64 = 8;
+const HEADER_BYTES: usize = 36;
+const RECORD_HEADER_BYTES: u64 = 8;
 const TRAILER_BYTES: u64 = 16;
 
 /// A longer record is treated as damage.
@@ -63,7 +63,7 @@ impl<'a, F: DiskFile> Writer<'a, F> {
         Self { file, buffer: Vec::new(), at: 0, count: 0, crc }
     }
 
-    pub(in crate::storage) fn head(
+    pub(in crate::storage) fn write_header(
         &mut self,
         meta: &SnapshotMeta,
         id: &[u8; 16],
@@ -76,12 +76,12 @@ impl<'a, F: DiskFile> Writer<'a, F> {
     }
 
     /// Returns how many bytes have been flushed to the file.
-    pub(super) fn readable(&self) -> u64 {
+    pub(super) fn flushed_bytes(&self) -> u64 {
         self.at
     }
 
     /// Writes a record, and returns the offset of its data.
-    pub(in crate::storage) fn record(&mut self, record: &[u8]) -> io::Result<u64> {
+    pub(in crate::storage) fn write_record(&mut self, record: &[u8]) -> io::Result<u64> {
         let length = u32::try_from(record.len()).map_err(io::Error::other)?;
         if length > RECORD_BYTES_MAX {
             return Err(io::Error::other(format!("a record of {length} bytes")));
@@ -94,7 +94,7 @@ impl<'a, F: DiskFile> Writer<'a, F> {
         Ok(at)
     }
 
-    pub(super) fn trailer(&mut self) -> io::Result<u64> {
+    pub(super) fn write_trailer(&mut self) -> io::Result<u64> {
         let crc = self.crc.clone().finalize();
         self.buffer.extend_from_slice(&[0xff; 4]);
         self.buffer.extend_from_slice(&self.count.to_le_bytes());
@@ -135,8 +135,8 @@ impl<'a, F: DiskFile> Writer<'a, F> {
 pub fn read_head<F: DiskFile>(file: &F, name: &str) -> Result<(SnapshotFile, u64), SnapshotError> {
     let damaged =
         |what: &str| SnapshotError::Damaged { file: name.into(), offset: 0, what: what.into() };
-    let mut head = [0; HEAD_BYTES];
-    if file.read_at(&mut head, 0)? < HEAD_BYTES {
+    let mut head = [0; HEADER_BYTES];
+    if file.read_at(&mut head, 0)? < HEADER_BYTES {
         return Err(damaged("its header is truncated"));
     }
     let (magic, rest) = head.split_at(8);
@@ -146,18 +146,18 @@ pub fn read_head<F: DiskFile>(file: &F, name: &str) -> Result<(SnapshotFile, u64
     if magic != MAGIC {
         return Err(damaged("it is not in a snapshot format that this version reads"));
     }
-    let length = u32_of(length);
+    let length = read_u32(length);
     if length > META_BYTES_MAX {
         return Err(damaged("its metadata has an invalid length"));
     }
     let mut meta = vec![0; length as usize];
-    if file.read_at(&mut meta, HEAD_BYTES as u64)? < meta.len() {
+    if file.read_at(&mut meta, HEADER_BYTES as u64)? < meta.len() {
         return Err(damaged("its metadata is truncated"));
     }
-    if crc32fast::hash(&[id, group, &meta].concat()) != u32_of(crc) {
+    if crc32fast::hash(&[id, group, &meta].concat()) != read_u32(crc) {
         return Err(damaged("its header has a wrong checksum"));
     }
-    if u32_of(group) != GROUP {
+    if read_u32(group) != GROUP {
         return Err(damaged("it belongs to an unknown Raft group"));
     }
     let id = <[u8; 16]>::try_from(id).map_err(|_short| damaged("its id is truncated"))?;
@@ -166,7 +166,7 @@ pub fn read_head<F: DiskFile>(file: &F, name: &str) -> Result<(SnapshotFile, u64
     if meta.index.0.max(meta.term.0) > NUMBER_MAX {
         return Err(damaged("an invalid index or term"));
     }
-    let start = HEAD_BYTES as u64 + u64::from(length);
+    let start = HEADER_BYTES as u64 + u64::from(length);
     Ok((SnapshotFile { meta, id, bytes: file.size()? }, start))
 }
 
@@ -200,9 +200,9 @@ pub fn scan<F: DiskFile>(
         if length == u32::MAX {
             let tail = reader.take(&mut at, 12)?.ok_or_else(|| damaged(here, "it is truncated"))?;
             let (written, whole) = tail.split_at(8);
-            let written = u64::from(u32_of(written))
-                | u64::from(u32_of(written.get(4..).unwrap_or_default())) << 32;
-            if written != count || u32_of(whole) != crc.finalize() {
+            let written = u64::from(read_u32(written))
+                | u64::from(read_u32(written.get(4..).unwrap_or_default())) << 32;
+            if written != count || read_u32(whole) != crc.finalize() {
                 return Err(damaged(here, "its trailer does not match its contents"));
             }
             if at != end {
@@ -211,14 +211,14 @@ pub fn scan<F: DiskFile>(
             return Ok(());
         }
         // The length is unverified, so check that the record fits before reading it.
-        let needed = RECORD_HEAD_BYTES + u64::from(length) + TRAILER_BYTES;
+        let needed = RECORD_HEADER_BYTES + u64::from(length) + TRAILER_BYTES;
         if length > RECORD_BYTES_MAX || here + needed > end {
             return Err(damaged(here, "a record has an invalid length"));
         }
         crc.update(&length_bytes);
         let sum = reader.take(&mut at, 4)?.ok_or_else(|| damaged(here, "it is truncated"))?;
         crc.update(sum);
-        let sum = u32_of(sum);
+        let sum = read_u32(sum);
         let record = reader
             .take(&mut at, length as usize)?
             .ok_or_else(|| damaged(here, "a record is truncated"))?;
@@ -226,7 +226,7 @@ pub fn scan<F: DiskFile>(
             return Err(damaged(here, "a record has a wrong checksum"));
         }
         crc.update(record);
-        let placed = Placed { bytes: record, shelf, at: here + RECORD_HEAD_BYTES };
+        let placed = Placed { bytes: record, shelf, at: here + RECORD_HEADER_BYTES };
         push(&placed).map_err(|what| SnapshotError::Refused { file: name.into(), what })?;
         count += 1;
     }
@@ -261,7 +261,7 @@ impl<F: DiskFile> Buffered<'_, F> {
     }
 }
 
-fn u32_of(bytes: &[u8]) -> u32 {
+fn read_u32(bytes: &[u8]) -> u32 {
     let byte = |place: usize| bytes.get(place).copied().unwrap_or_default();
     u32::from_le_bytes([byte(0), byte(1), byte(2), byte(3)])
 }

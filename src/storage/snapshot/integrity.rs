@@ -12,7 +12,7 @@ use crate::storage::payload_files;
 use crate::storage::snapshot::file::{read_head, scan};
 
 /// The name of a [`FetchedPayloads`] file until it is unlinked.
-const FETCHED: &str = "snap.fetched";
+const FETCHED_NAME: &str = "snap.fetched";
 
 /// Holds payloads that were fetched from peers, until they are written to a snapshot. The file is
 /// unlinked and never synced. After a crash, the directory is therefore still damaged.
@@ -77,7 +77,7 @@ impl<D: Disk> Snapshots<D> {
             | SnapshotError::OutOfOrder { .. }
             | SnapshotError::NoTransfer => return Err(error),
         };
-        self.alarm.damaged(DataFile::Snapshot(name), what);
+        self.alarm.report_damage(DataFile::Snapshot(name), what);
         Err(error)
     }
 
@@ -97,9 +97,9 @@ impl<D: Disk> Snapshots<D> {
 
     /// Creates an empty file for fetched payloads.
     pub(crate) fn create_fetched(&self) -> io::Result<FetchedPayloads<D::File>> {
-        let file = Arc::new(self.disk.create(FETCHED)?);
-        self.disk.remove(FETCHED)?;
-        let shelf = Arc::new(payload_files::Snapshot::new(&file, FETCHED.into(), &self.alarm));
+        let file = Arc::new(self.disk.create(FETCHED_NAME)?);
+        self.disk.remove(FETCHED_NAME)?;
+        let shelf = Arc::new(payload_files::Snapshot::new(&file, FETCHED_NAME.into(), &self.alarm));
         Ok(FetchedPayloads { file, shelf, end: 0 })
     }
 }

@@ -33,10 +33,10 @@ use crate::types::Index;
 pub const UNFINISHED: &str = "snap.tmp";
 
 /// After this node takes its own snapshot, an interrupted transfer stays resumable for this long.
-const RECEIVED_KEPT: Duration = Duration::from_secs(600);
+const PARTIAL_TTL: Duration = Duration::from_secs(600);
 
 /// The prefix of files that are being received.
-const RECEIVED: &str = "snap.part-";
+const PARTIAL_PREFIX: &str = "snap.part-";
 
 /// The number of snapshots kept: the newest, and one older snapshot as a fallback.
 const KEPT: usize = 2;
@@ -73,7 +73,7 @@ struct UnreadableFile {
 struct State<F> {
     /// Sorted by index, without duplicate ids.
     known: Vec<SnapshotFile>,
-    doubtful: Vec<UnreadableFile>,
+    unreadable: Vec<UnreadableFile>,
     /// Files being sent, oldest first. These files stay open, so that they remain readable after
     /// removal.
     sending: VecDeque<([u8; 16], Arc<F>)>,
@@ -146,11 +146,11 @@ pub(super) fn name_of(file: &SnapshotFile) -> String {
 }
 
 fn partial_name(id: &[u8; 16]) -> String {
-    format!("{RECEIVED}{}", hex(id))
+    format!("{PARTIAL_PREFIX}{}", hex(id))
 }
 
 /// Returns the index in a file's name. A file whose name has no index is treated as the newest.
-pub(super) fn index_in(name: &str) -> Index {
+pub(super) fn index_from_name(name: &str) -> Index {
     let digits = name.strip_prefix("snap-").and_then(|rest| rest.get(..16));
     let index = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
     Index(index.unwrap_or(NUMBER_MAX).min(NUMBER_MAX))
@@ -170,13 +170,13 @@ struct PayloadMoves {
 }
 
 impl PayloadMoves {
-    fn take(&mut self, at: u64, record_bytes: usize, bodies: Vec<InRecord>) {
+    fn add_record(&mut self, at: u64, record_bytes: usize, bodies: Vec<InRecord>) {
         let end = at + record_bytes as u64;
         self.bodies.extend(bodies.into_iter().map(|it| (end, at + it.at as u64, it.body)));
     }
 
     /// Redirects the payloads in the first `readable` bytes.
-    fn settle(&mut self, readable: u64) {
+    fn redirect_flushed(&mut self, readable: u64) {
         while let Some((_, at, body)) = self.bodies.pop_front_if(|(end, ..)| *end <= readable) {
             self.moved.push(body.move_tentatively(&self.shelf, at));
         }
@@ -184,19 +184,19 @@ impl PayloadMoves {
 }
 
 /// Writes and syncs a snapshot's contents, and returns their size.
-fn fill<F: DiskFile>(
+fn write_contents<F: DiskFile>(
     file: &F,
     head: &SnapshotFile,
     source: Source,
     moving: &mut PayloadMoves,
 ) -> Result<u64, SnapshotError> {
     let mut writer = Writer::new(file);
-    writer.head(&head.meta, &head.id)?;
+    writer.write_header(&head.meta, &head.id)?;
     let mut fault = None;
-    let handed_out = source.hand_out(&mut |record, bodies| match writer.record(record) {
+    let handed_out = source.hand_out(&mut |record, bodies| match writer.write_record(record) {
         Ok(at) => {
-            moving.take(at, record.len(), bodies);
-            moving.settle(writer.readable());
+            moving.add_record(at, record.len(), bodies);
+            moving.redirect_flushed(writer.flushed_bytes());
             true
         }
         Err(error) => {
@@ -208,8 +208,8 @@ fn fill<F: DiskFile>(
         return Err(error.into());
     }
     handed_out.map_err(|why| io::Error::other(WriteAbandoned(why)))?;
-    let bytes = writer.trailer()?;
-    moving.settle(bytes);
+    let bytes = writer.write_trailer()?;
+    moving.redirect_flushed(bytes);
     file.sync()?;
     writer.check_length()?;
     Ok(bytes)
@@ -232,7 +232,7 @@ impl<D: Disk> Snapshots<D> {
 
     /// Scans these files without changing anything.
     pub(super) fn from_names(disk: &D, names: Vec<String>) -> Result<Self, SnapshotError> {
-        let (mut known, mut doubtful) = (Vec::new(), Vec::new());
+        let (mut known, mut unreadable) = (Vec::new(), Vec::new());
         for name in names {
             if name.starts_with("snap-") {
                 let file = disk.open(&name)?;
@@ -240,17 +240,25 @@ impl<D: Disk> Snapshots<D> {
                     Ok((head, _start)) if name_of(&head) == name => known.push(head),
                     Ok(_other) => {
                         let what = "its header does not match its file name".into();
-                        doubtful.push(UnreadableFile { index: index_in(&name), name, what });
+                        unreadable.push(UnreadableFile {
+                            index: index_from_name(&name),
+                            name,
+                            what,
+                        });
                     }
                     Err(SnapshotError::Damaged { what, .. }) => {
-                        doubtful.push(UnreadableFile { index: index_in(&name), name, what });
+                        unreadable.push(UnreadableFile {
+                            index: index_from_name(&name),
+                            name,
+                            what,
+                        });
                     }
                     Err(error) => return Err(error),
                 }
             }
         }
         collections::sort_by_key(&mut known, |file| file.meta.index);
-        let state = State { known, doubtful, sending: VecDeque::new() };
+        let state = State { known, unreadable, sending: VecDeque::new() };
         Ok(Self {
             disk: disk.clone(),
             state: Arc::new(Mutex::new(state)),
@@ -285,7 +293,7 @@ impl<D: Disk> Snapshots<D> {
     /// file instead.
     fn check_write<T>(&self, outcome: Result<T, SnapshotError>) -> Result<T, SnapshotError> {
         if let Err(error) = &outcome
-            && !(error.is_out_of_space() && self.remove_received().is_ok())
+            && !(error.is_out_of_space() && self.remove_partials().is_ok())
         {
             self.alarm.raise(format!("a received snapshot cannot be written: {error}"));
         }
@@ -297,7 +305,7 @@ impl<D: Disk> Snapshots<D> {
     pub fn reach(&self) -> Index {
         let state = self.state();
         let known = state.known.iter().map(|file| file.meta.index);
-        known.chain(state.doubtful.iter().map(|file| file.index)).max().unwrap_or_default()
+        known.chain(state.unreadable.iter().map(|file| file.index)).max().unwrap_or_default()
     }
 
     /// Returns the newest complete snapshot.
@@ -319,9 +327,9 @@ impl<D: Disk> Snapshots<D> {
         let id = fastrand::u128(..).to_be_bytes();
         let file = Arc::new(self.disk.create(UNFINISHED)?);
         let mut written = SnapshotFile { meta: meta.clone(), id, bytes: 0 };
-        let shelf = self.shelf(&file, &written);
+        let shelf = self.payload_file(&file, &written);
         let mut moving = PayloadMoves { shelf, bodies: VecDeque::new(), moved: Vec::new() };
-        written.bytes = match fill(&*file, &written, source, &mut moving) {
+        written.bytes = match write_contents(&*file, &written, source, &mut moving) {
             Ok(bytes) => bytes,
             Err(error) if error.is_abandoned() || error.is_out_of_space() => {
                 // Redirect the payloads back. Otherwise this file would keep its disk space.
@@ -338,17 +346,17 @@ impl<D: Disk> Snapshots<D> {
         self.disk.rename(UNFINISHED, &name_of(&written)).map_err(fatal)?;
         self.disk.sync_dir().map_err(fatal)?;
         let bytes = written.bytes;
-        self.admit(written)?;
+        self.add_file(written)?;
         Ok(bytes)
     }
 
-    fn shelf(&self, file: &Arc<D::File>, of: &SnapshotFile) -> Arc<dyn Shelf> {
+    fn payload_file(&self, file: &Arc<D::File>, of: &SnapshotFile) -> Arc<dyn Shelf> {
         Arc::new(payload_files::Snapshot::new(file, name_of(of), &self.alarm))
     }
 
     /// Adds a complete file, and removes all but the newest [`KEPT`] files. A file that arrives
     /// late never displaces a file with a higher index.
-    fn admit(&self, file: SnapshotFile) -> Result<(), SnapshotError> {
+    fn add_file(&self, file: SnapshotFile) -> Result<(), SnapshotError> {
         let surplus: Vec<SnapshotFile> = {
             let mut state = self.state();
             // The same file may have been received twice.
@@ -372,23 +380,23 @@ impl<D: Disk> Snapshots<D> {
             state.known.drain(..count).collect()
         };
         self.remove(&useless)?;
-        self.forget_received()
+        self.remove_idle_partials()
     }
 
     /// Removes idle partial transfers. A transfer is idle if it has received no data since startup
-    /// or within [`RECEIVED_KEPT`].
-    fn forget_received(&self) -> Result<(), SnapshotError> {
+    /// or within [`PARTIAL_TTL`].
+    fn remove_idle_partials(&self) -> Result<(), SnapshotError> {
         let mut slot = self.incoming();
-        let is_kept = |it: &Incoming<D::File>| now().duration_since(it.last_active) < RECEIVED_KEPT;
+        let is_kept = |it: &Incoming<D::File>| now().duration_since(it.last_active) < PARTIAL_TTL;
         if slot.as_ref().is_some_and(is_kept) {
             return Ok(());
         }
         *slot = None;
-        self.remove_received()
+        self.remove_partials()
     }
 
-    fn remove_received(&self) -> Result<(), SnapshotError> {
-        for name in self.disk.list()?.iter().filter(|name| name.starts_with(RECEIVED)) {
+    fn remove_partials(&self) -> Result<(), SnapshotError> {
+        for name in self.disk.list()?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)) {
             self.disk.remove(name)?;
         }
         Ok(())
@@ -472,7 +480,7 @@ impl<D: Disk> Snapshots<D> {
         }
         let wanted = partial_name(&offer.id);
         let mut kept = false;
-        for name in self.disk.list()?.iter().filter(|name| name.starts_with(RECEIVED)) {
+        for name in self.disk.list()?.iter().filter(|name| name.starts_with(PARTIAL_PREFIX)) {
             if *name == wanted {
                 kept = true;
             } else {
@@ -521,9 +529,9 @@ impl<D: Disk> Snapshots<D> {
         let incoming = slot.take_if(|incoming| incoming.offer.id == id);
         let Some(mut incoming) = incoming else { return Err(SnapshotError::NoTransfer) };
         let name = partial_name(&id);
-        let shelf = self.shelf(&incoming.file, &incoming.offer);
+        let shelf = self.payload_file(&incoming.file, &incoming.offer);
         let checked = read_head(&*incoming.file, &name).and_then(|(found, start)| {
-            if !is_offered(&found, &incoming.offer) {
+            if !matches_offer(&found, &incoming.offer) {
                 let what = "it does not match the snapshot offer".into();
                 return Err(SnapshotError::Damaged { file: name.clone(), offset: 0, what });
             }
@@ -537,15 +545,19 @@ impl<D: Disk> Snapshots<D> {
             }
         }
         let meta = incoming.offer.meta.clone();
-        self.check_write(self.place(&name, incoming)).map(|()| meta)
+        self.check_write(self.rename_into_place(&name, incoming)).map(|()| meta)
     }
 
     /// Durably renames a verified file.
-    fn place(&self, name: &str, incoming: Incoming<D::File>) -> Result<(), SnapshotError> {
+    fn rename_into_place(
+        &self,
+        name: &str,
+        incoming: Incoming<D::File>,
+    ) -> Result<(), SnapshotError> {
         incoming.file.sync()?;
         self.disk.rename(name, &name_of(&incoming.offer))?;
         self.disk.sync_dir()?;
-        self.admit(incoming.offer)
+        self.add_file(incoming.offer)
     }
 
     /// Loads the newest intact snapshot. The whole file is verified before `push` gets the first
@@ -587,7 +599,7 @@ impl<D: Disk> Snapshots<D> {
         let state = self.state();
         let mut all: Vec<_> =
             state.known.iter().map(|file| (file.meta.index, Ok(file.clone()))).collect();
-        all.extend(state.doubtful.iter().map(|file| (file.index, Err(file.clone()))));
+        all.extend(state.unreadable.iter().map(|file| (file.index, Err(file.clone()))));
         collections::sort_by_key(&mut all, |(index, _)| std::cmp::Reverse(*index));
         all
     }
@@ -609,14 +621,14 @@ impl<D: Disk> Snapshots<D> {
         let file = Arc::new(self.disk.open(&name)?);
         let (_, start) = read_head(&*file, &name)?;
         scan(&*file, &name, start, None, &mut |_record| Ok(()))?;
-        scan(&*file, &name, start, Some(&self.shelf(&file, snapshot)), push)?;
+        scan(&*file, &name, start, Some(&self.payload_file(&file, snapshot)), push)?;
         Ok(snapshot.meta.clone())
     }
 }
 
 /// Returns whether a file matches its offer. `is_held` is not compared, because offers omit it for
 /// compatibility with older versions.
-fn is_offered(found: &SnapshotFile, offer: &SnapshotFile) -> bool {
+fn matches_offer(found: &SnapshotFile, offer: &SnapshotFile) -> bool {
     let mut found = found.clone();
     found.meta.configuration.is_held = offer.meta.configuration.is_held;
     found == *offer

@@ -8,7 +8,7 @@ use crate::types::JobId;
 use crate::web::request::Call;
 
 /// Returns a warning if `ids` has an array, for a change that does not extend to its elements.
-pub(super) async fn unchanged_elements(call: &Call, ids: &[JobId]) -> Option<String> {
+pub(super) async fn unchanged_elements_warning(call: &Call, ids: &[JobId]) -> Option<String> {
     let id = first_array(call, ids).await?;
     Some(format!(
         "job {id} is an array, and this change does not extend to its elements: pass their ids, \
@@ -17,7 +17,7 @@ pub(super) async fn unchanged_elements(call: &Call, ids: &[JobId]) -> Option<Str
 }
 
 /// Adds a header to the empty output or result of an array.
-pub(super) async fn point_to_elements(call: &Call, id: JobId, response: &mut Response) {
+pub(super) async fn add_elements_header(call: &Call, id: JobId, response: &mut Response) {
     let text = first_array(call, &[id]).await.map(|id| {
         format!(
             "this job is an array: GET jobs?batch={id} lists its elements, and GET \

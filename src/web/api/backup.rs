@@ -42,7 +42,7 @@ const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// A node counts as busy for this long after it has applied an entry.
-const BUSY: Duration = Duration::from_millis(50);
+const BUSY_PERIOD: Duration = Duration::from_millis(50);
 
 /// A backup that is yet to be written.
 pub(crate) struct Backup {
@@ -76,7 +76,7 @@ impl Backup {
             applied: self.head.index.0,
             snapshots: self.shared.metrics.snapshots_written.value(),
             busy_until: Duration::ZERO,
-            worked: clock::thread_cpu(),
+            cpu_time: clock::thread_cpu(),
         };
         backup::write(&self.head, &self.machine, &mut BufWriter::with_capacity(CHUNK_BYTES, paced))
     }
@@ -135,7 +135,7 @@ struct PacedWriter<'a> {
     snapshots: u64,
     busy_until: Duration,
     /// The CPU time of this thread at the last write.
-    worked: Duration,
+    cpu_time: Duration,
 }
 
 impl Write for PacedWriter<'_> {
@@ -150,11 +150,13 @@ impl Write for PacedWriter<'_> {
         }
         let (now, applied) = (clock::monotonic(), metrics.applied_index.value());
         if std::mem::replace(&mut self.applied, applied) != applied {
-            self.busy_until = now + BUSY;
+            self.busy_until = now + BUSY_PERIOD;
         }
-        let before = std::mem::replace(&mut self.worked, clock::thread_cpu());
+        let before = std::mem::replace(&mut self.cpu_time, clock::thread_cpu());
         if now < self.busy_until {
-            std::thread::sleep((self.worked.saturating_sub(before) * PAUSE_FACTOR).min(PAUSE_MAX));
+            std::thread::sleep(
+                (self.cpu_time.saturating_sub(before) * PAUSE_FACTOR).min(PAUSE_MAX),
+            );
         }
         self.sink.write(bytes)
     }

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::format::fields::{counted, from_str, needs, one_or_many};
+use crate::format::fields::{deserialize_needs, from_str, one_or_many, whole_number};
 use crate::format::job_options::{JobOptions, Priority};
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
@@ -31,7 +31,7 @@ const JOBS_MAX: usize = 10_000;
 
 /// Deserializes a list, and fails as soon as it is too long. Checking the length afterwards would
 /// be too late, because parsed items may be far larger than their text.
-pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(super) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {
     struct Items<T>(PhantomData<T>);
@@ -65,7 +65,7 @@ pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewJobs")]
 pub(super) struct BatchBody {
-    #[serde(deserialize_with = "bounded")]
+    #[serde(deserialize_with = "bounded_list")]
     #[schemars(length(max = JOBS_MAX))]
     jobs: Vec<JobOptions>,
     /// Accept all jobs or none.
@@ -130,13 +130,13 @@ pub(super) async fn submit(
     call.reserve(jobs.len() * JOB_BYTES)?;
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
-        new.push(jobs::job(asked, None).map_err(|refusal| {
+        new.push(jobs::build_job(asked, None).map_err(|refusal| {
             let message = format!("job {at}: {}; nothing was submitted", refusal.message);
             Refusal { item: Some(at), message, ..refusal }
         })?);
     }
     let mut checks = Vec::new();
-    for check in new.iter().filter_map(Request::checking_needs) {
+    for check in new.iter().filter_map(Request::for_needs_check) {
         if checks.len() < CHECKS_MAX && !checks.contains(&check) {
             checks.push(check);
         }
@@ -159,7 +159,7 @@ pub(super) async fn submit(
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Ids")]
 pub(super) struct IdsBody {
-    #[serde(deserialize_with = "bounded")]
+    #[serde(deserialize_with = "bounded_list")]
     #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
     ids: Vec<String>,
 }
@@ -219,16 +219,16 @@ macro_rules! correcting_body {
         #[serde(deny_unknown_fields)]
         $(#[$attribute])*
         pub(super) struct $name {
-            #[serde(deserialize_with = "bounded")]
+            #[serde(deserialize_with = "bounded_list")]
             #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
             ids: Vec<String>,
             $($(#[$doc])* #[serde(default)] $flag: bool,)*
             /// New amounts of resources. The other needs stay, and an amount of 0 removes a need.
-            #[serde(default, alias = "needs", deserialize_with = "needs")]
+            #[serde(default, alias = "needs", deserialize_with = "deserialize_needs")]
             #[schemars(with = "Option<Amounts>")]
             need: Option<Vec<NeedList>>,
             /// The new number of slots.
-            #[serde(default, deserialize_with = "counted")]
+            #[serde(default, deserialize_with = "whole_number")]
             slots: Option<u32>,
             /// The new time limit for one attempt, such as `2h`, or `none`.
             #[serde(default, rename = "job-timeout", alias = "job_timeout")]
@@ -236,7 +236,7 @@ macro_rules! correcting_body {
             #[schemars(with = "Option<String>")]
             job_timeout: Option<TimeLimit>,
             /// The new priority.
-            #[serde(default, deserialize_with = "counted")]
+            #[serde(default, deserialize_with = "whole_number")]
             priority: Option<Priority>,
             /// The tags that replace the job's tags. An empty list removes them.
             #[serde(default, alias = "tags", deserialize_with = "one_or_many")]
@@ -277,7 +277,7 @@ pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'s
     let mode = RetryMode { ignores_after: body.ignore_after, restarts: body.restart };
     let correction = body.correction()?;
     let results = call.client().retry_corrected(&ids, &correction, mode).await?;
-    let retried = succeeded(&ids, &results);
+    let retried = succeeded_ids(&ids, &results);
     let stale = StaleShape::new(&call.client().stale_results(&retried).await);
     let warning = size_warning(&call, &retried, &correction).await;
     Ok(Json::new(&Results { stale, warning, ..results_of(&ids, &results, |()| "pending") }))
@@ -290,16 +290,16 @@ pub(super) async fn update(
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
     let correction = body.correction()?;
-    if let Some(fault) = correction.fault() {
+    if let Some(fault) = correction.validation_error() {
         return Err(Refusal::invalid(fault));
     }
     let (results, arrays) = call.client().update_jobs(&ids, &correction).await?;
-    let warning = size_warning(&call, &succeeded(&ids, &results), &correction).await;
+    let warning = size_warning(&call, &succeeded_ids(&ids, &results), &correction).await;
     let warning = warning.or(arrays.iter().find(|it| it.skipped > 0).map(ToString::to_string));
     Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
 }
 
-fn succeeded(ids: &[JobId], results: &[Result<(), Refusal>]) -> Vec<JobId> {
+fn succeeded_ids(ids: &[JobId], results: &[Result<(), Refusal>]) -> Vec<JobId> {
     ids.iter().zip(results).filter(|(_, result)| result.is_ok()).map(|(id, _)| *id).collect()
 }
 
@@ -311,7 +311,7 @@ async fn size_warning(call: &Call, changed: &[JobId], correction: &Correction) -
 pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
-    let warning = arrays::unchanged_elements(&call, &ids).await;
+    let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().run_now(&ids).await?;
     Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
 }
@@ -319,7 +319,7 @@ pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'s
 pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
-    let warning = arrays::unchanged_elements(&call, &ids).await;
+    let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().purge(&ids).await?;
     Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "purged") }))
 }

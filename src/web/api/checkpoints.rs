@@ -25,7 +25,7 @@ pub(super) struct CheckpointsShape {
 pub(super) async fn list(mut call: Call) -> Result<Json<CheckpointsShape>, Refusal> {
     let (id, fence) = (call.name()?, call.query.by("fence", values::number)?.map(Fence));
     call.query.end()?;
-    let all = call.client().ask_checkpoints(Request::ReadCheckpoints { id, fence, name: None });
+    let all = call.client().request_checkpoints(Request::ReadCheckpoints { id, fence, name: None });
     let checkpoints = all.await?.iter().map(CheckpointShape::with_value).collect();
     Ok(Json::new(&CheckpointsShape { checkpoints }))
 }
@@ -92,7 +92,7 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Emp
         version: body.version.map_or(1, |version| version.0),
         ..CheckpointWrite::new(attempt, Operation::SaveCursor, &body.name)
     };
-    if body.version.is_some() || write.fault().is_some() {
+    if body.version.is_some() || write.validation_error().is_some() {
         return save(&call, write).await;
     }
     call.client().save_cursor(attempt, &write.name, write.value).await?;
@@ -100,7 +100,7 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Emp
 }
 
 async fn save(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
-    if let Some(fault) = write.fault() {
+    if let Some(fault) = write.validation_error() {
         return Err(Refusal::invalid(fault));
     }
     call.ask(Request::WriteCheckpoint(Box::new(write))).await?;

@@ -65,7 +65,7 @@ pub(super) async fn metrics(call: Call) -> Result<Text, Refusal> {
     } else {
         let peer = call.ctx.nodes().into_iter().find(|(peer, _)| *peer == id);
         let (_, address) = peer.ok_or_else(|| Refusal::not_found(format!("no node {id}")))?;
-        remote_status::metrics(&call.ctx, &address).await.map_err(Refusal::unavailable)?
+        remote_status::fetch_metrics(&call.ctx, &address).await.map_err(Refusal::unavailable)?
     };
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     Ok(Text(response::bytes(StatusCode::OK, kind, text)))
@@ -110,14 +110,14 @@ pub(super) struct RatesShape {
     failed: Vec<u32>,
 }
 
-fn step(text: &str) -> Result<Step, String> {
+fn parse_step(text: &str) -> Result<Step, String> {
     let ms = values::whole_ms(values::duration(text)?);
     Step::ALL.into_iter().find(|step| step.ms() == ms).ok_or_else(|| "use 1s, 15s or 5m".into())
 }
 
 pub(super) async fn rates(mut call: Call) -> Result<Json<RatesShape>, Refusal> {
     let queue: Option<QueueName> = call.query.get("queue")?;
-    let step = call.query.by("step", step)?.unwrap_or(Step::Second);
+    let step = call.query.by("step", parse_step)?.unwrap_or(Step::Second);
     call.query.end()?;
     let now = clock::wall();
     let counts = replica_queries::look(&call.ctx, move |look| {

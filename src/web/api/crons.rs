@@ -102,7 +102,7 @@ pub(super) async fn put(
     if asked.id.is_some() {
         return Err(Refusal::invalid("each job of a cron gets its own id: omit `id`"));
     }
-    let job = jobs::job(asked, None)?;
+    let job = jobs::build_job(asked, None)?;
     let (queue, body, options) = (job.queue, job.body, job.options);
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
     let added = call.client().place_cron(cron, placing).await?;

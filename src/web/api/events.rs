@@ -80,7 +80,7 @@ impl Output for Events {
     }
 }
 
-fn watch(call: &mut Call) -> Result<Watch, Refusal> {
+fn parse_watch(call: &mut Call) -> Result<Watch, Refusal> {
     let after = call.query.by("after", |text| match text {
         "oldest" => Ok(None),
         text => text.parse::<Position>().map(Some).map_err(|error| format!("{error}; or oldest")),
@@ -98,7 +98,7 @@ fn watch(call: &mut Call) -> Result<Watch, Refusal> {
     })
 }
 
-async fn ask(ctx: &Ctx, watch: Watch) -> Result<Watched, Refusal> {
+async fn poll_watch(ctx: &Ctx, watch: Watch) -> Result<Watched, Refusal> {
     let wait = Duration::from_millis(watch.wait_ms);
     let Reply::Watched(watched) = replica_queries::reply(ctx, Request::Watch(watch), wait).await?
     else {
@@ -108,7 +108,7 @@ async fn ask(ctx: &Ctx, watch: Watch) -> Result<Watched, Refusal> {
 }
 
 pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
-    let mut watch = watch(&mut call)?;
+    let mut watch = parse_watch(&mut call)?;
     let wait = call.query.by("wait", values::duration)?;
     call.query.end()?;
     rights::check(&call.pass, &Request::Watch(watch.clone()))?;
@@ -117,7 +117,7 @@ pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
         return stream(call, watch).await;
     }
     watch.wait_ms = wait_ms(wait);
-    match ask(&call.ctx, watch).await {
+    match poll_watch(&call.ctx, watch).await {
         Ok(Watched { events, next }) => {
             let events = events.iter().map(EventShape::from).collect();
             let shape = EventsShape { events, next: next.to_string() };
@@ -134,7 +134,7 @@ struct Changes {
     watch: Watch,
     ready: VecDeque<Bytes>,
     is_over: bool,
-    _place: Place,
+    _permit: Place,
 }
 
 async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
@@ -142,7 +142,7 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     let place = place.ok_or_else(|| Refusal::exhausted("too many open event streams", 1000))?;
     // The first poll returns immediately with the start position. The poll fails if that position
     // has expired.
-    let Watched { events, next } = match ask(&call.ctx, watch.clone()).await {
+    let Watched { events, next } = match poll_watch(&call.ctx, watch.clone()).await {
         Ok(watched) => watched,
         Err(refusal) if refusal.code == Code::FailedPrecondition => {
             return Ok(Events::Expired(refusal));
@@ -155,8 +155,8 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     ready.extend(events.iter().map(encode_event));
     (watch.after, watch.oldest, watch.wait_ms) = (Some(next), false, POLL_MS);
     let ctx = Arc::clone(&call.ctx);
-    let changes = Changes { ctx: call.ctx, watch, ready, is_over: false, _place: place };
-    Ok(Events::Stream(stream_of(
+    let changes = Changes { ctx: call.ctx, watch, ready, is_over: false, _permit: place };
+    Ok(Events::Stream(event_stream_response(
         &ctx,
         unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
@@ -167,7 +167,7 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
 
 /// Creates a server-sent event response. The stream ends at shutdown, and clients resume at another
 /// node.
-pub(in crate::web) fn stream_of(
+pub(in crate::web) fn event_stream_response(
     ctx: &Ctx,
     lines: impl Stream<Item = Bytes> + Send + 'static,
 ) -> Response {
@@ -198,7 +198,7 @@ impl Changes {
                 return None;
             }
             task::sleep(POLL_PAUSE).await;
-            match ask(&self.ctx, self.watch.clone()).await {
+            match poll_watch(&self.ctx, self.watch.clone()).await {
                 Ok(Watched { events, next }) if events.is_empty() => {
                     self.watch.after = Some(next);
                     return Some(Bytes::from(format!("id: {next}\n: still here\n\n")));

@@ -41,7 +41,7 @@ async fn open_batch(
     id: Option<JobId>,
 ) -> Result<Created<AcceptedShape>, Refusal> {
     call.query.end()?;
-    let callback = jobs::job(JobOptions { hold: true, ..callback }, id)?;
+    let callback = jobs::build_job(JobOptions { hold: true, ..callback }, id)?;
     Ok(AcceptedShape::response(&call.client().submit(callback).await?, None))
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal>
         partial: call.query.get("partial")?.unwrap_or(false),
     };
     call.query.end()?;
-    let reply = match AttemptId::of(&call.pass) {
+    let reply = match AttemptId::from_pass(&call.pass) {
         Some(attempt) => read_elements(&call.ctx, attempt, request).await?,
         None => call.ask(Request::ReadInputs(request)).await?,
     };

@@ -40,7 +40,7 @@ const LIMIT_DEFAULT: u64 = 100;
 
 /// Parses a job filter from a query. The order is newest first, unless `after` is given. A batch
 /// is listed oldest first, unless `before` is given.
-pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
+pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal> {
     let text =
         query.by("text", |text| text_search::fault(text).map_or(Ok(Text::new(text)), Err))?;
     let (before, after): (Option<JobId>, _) = (query.get("before")?, query.get("after")?);
@@ -91,7 +91,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     // An unset variable in `?group=$CUSTOMER` must not list the jobs of every customer. The other
     // filters ignore an empty value, for compatibility.
     call.query.reject_empty(&["group", "batch", "cron", "meta"])?;
-    let filter = filter(&mut call.query)?;
+    let filter = parse_filter(&mut call.query)?;
     let by_submission = call.query.get::<bool>("by_submission")?.unwrap_or(false);
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
@@ -100,7 +100,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     rights::check_list(&call.pass, filter.queue.as_ref(), batch.is_some() && filter == members)?;
     let filter = Filter { by_submission, ..filter };
     Read::new(&call.ctx, consistency, move |machine| {
-        if let Some(fault) = machine.cursor_fault(&filter) {
+        if let Some(fault) = machine.cursor_error(&filter) {
             return Err(Refusal::failed_precondition(fault));
         }
         let mut page = machine.page(&filter);
@@ -126,7 +126,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     let is_minimal = prefers_minimal(&call) && !matches!(consistency, Consistency::AtIndex(_));
     Read::new(&call.ctx, consistency, move |machine| {
         visible_job(machine, id, Some(&*call.pass))?;
-        let mut job = JobShape::of_record(&job_record(machine, id)?);
+        let mut job = JobShape::from_record(&job_record(machine, id)?);
         if is_minimal {
             job.minimize();
         }
@@ -168,7 +168,7 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let id: JobId = call.name()?;
     let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
-    let job = call.client().completed(id).await?;
+    let job = call.client().completed_job(id).await?;
     if job.is_stdout_cut() && !partial {
         let text =
             format!("{}; add ?partial=true to get the partial result", job.truncation_message());
@@ -180,13 +180,13 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
         response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
     }
     if job.members.is_some() {
-        arrays::point_to_elements(&call, id, &mut response).await;
+        arrays::add_elements_header(&call, id, &mut response).await;
     }
     Ok(ResultBytes(response))
 }
 
 /// Builds a job from a request body. `id` comes from the URL, and must match any id in the body.
-pub(in crate::web) fn job(asked: JobOptions, id: Option<JobId>) -> Result<NewJob, Refusal> {
+pub(in crate::web) fn build_job(asked: JobOptions, id: Option<JobId>) -> Result<NewJob, Refusal> {
     if asked.wait == Some(true) {
         return Err(Refusal::invalid(
             "`wait` works only when you submit a single job: omit it, and use GET jobs/ID?wait=30s",
@@ -272,9 +272,9 @@ async fn submit(
     let wait_in_body = asked.wait.take().unwrap_or_default().then_some(WAIT_MAX);
     let wait = call.query.by("wait", values::duration)?.or(wait_in_body);
     call.query.end()?;
-    let job = job(asked, id)?;
+    let job = build_job(asked, id)?;
     call.reserve(job.memory())?;
-    let check = Request::checking_needs(&job);
+    let check = Request::for_needs_check(&job);
     let submitted = call.client().submit(job).await?;
     // An existing job may have other needs by now, or have finished.
     let warning = first_warning(&call, check.filter(|_| submitted.created)).await;
@@ -291,7 +291,7 @@ async fn submit(
     Ok(AcceptedShape::with_warning(&submitted, Some(JobShape::whole(&job)), warning))
 }
 
-/// Makes checks from [`Request::checking_needs`]. The jobs are accepted even if a check fails.
+/// Makes checks from [`Request::for_needs_check`]. The jobs are accepted even if a check fails.
 pub(super) async fn first_warning(
     call: &Call,
     checks: impl IntoIterator<Item = Request>,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::format::input_limits;
 use crate::format::new_job::leading_value;
 use crate::web::api::handler::Input;
-use crate::web::request::{Call, is_about_null, parse_json};
+use crate::web::request::{Call, is_null_error, parse_json};
 use crate::wire::message::Refusal;
 
 /// A request body that may have a `payload`.
@@ -20,7 +20,7 @@ pub(super) struct WithPayload<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayload<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.object_by(parse_one).await.map(Self)
+        call.object_with(parse_one).await.map(Self)
     }
 }
 
@@ -31,12 +31,12 @@ pub(super) struct WithPayloads<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.object_by(parse_many).await.map(Self)
+        call.object_with(parse_many).await.map(Self)
     }
 }
 
 fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    let quoted = quote(body, |text| payload_of(text).map(|payload| vec![payload]));
+    let quoted = quote_values(body, |text| payload_of(text).map(|payload| vec![payload]));
     let body = quoted.as_ref().map_or(body, String::as_bytes);
     // serde buffers the flattened keys of a cron.
     input_limits::check_tree(body).map_err(serde_json::Error::custom)?;
@@ -49,13 +49,13 @@ fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
         Ok(parsed) => return Ok(parsed),
         Err(error) => error,
     };
-    let Some(mut quoted) = quote(body, payloads_of_jobs) else { return Err(error) };
+    let Some(mut quoted) = quote_values(body, payloads_of_jobs) else { return Err(error) };
     let error = match (quoted.len() > body.len()).then(|| serde_json::from_str(&quoted)) {
         Some(Ok(parsed)) => return Ok(parsed),
         Some(Err(error)) => error,
         None => error,
     };
-    if is_about_null(&error) {
+    if is_null_error(&error) {
         return parse_json(quoted.as_bytes());
     }
     blank_jobs_before(&mut quoted, &error);
@@ -80,7 +80,7 @@ fn blank_jobs_before(body: &mut String, error: &serde_json::Error) {
 }
 
 /// Quotes the values that `find` returns. They are slices of the body, in order.
-fn quote(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
+fn quote_values(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
     let text = str::from_utf8(body).ok()?;
     let (mut quoted, mut copied) = (String::with_capacity(text.len()), 0);
     for value in find(text)? {
@@ -99,7 +99,7 @@ fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {
 
 /// Returns the text of each item of the list `jobs`.
 fn jobs_of(body: &str) -> Option<Vec<&str>> {
-    let mut rest = member(body, "jobs")?.strip_prefix('[')?;
+    let mut rest = member_text(body, "jobs")?.strip_prefix('[')?;
     let mut jobs = Vec::new();
     loop {
         let (job, behind) = raw_value(rest)?;
@@ -111,11 +111,11 @@ fn jobs_of(body: &str) -> Option<Vec<&str>> {
 
 /// Returns the text of an object's payload, unless it is a string or null.
 fn payload_of(object: &str) -> Option<&str> {
-    member(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
+    member_text(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
 }
 
 /// Returns the text of an object's first member with this name.
-fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = object.trim_start().strip_prefix('{')?;
     loop {
         let (key, behind) = leading_value::<String>(rest)?;

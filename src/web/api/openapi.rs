@@ -31,7 +31,7 @@ pub(super) fn describe(routes: &[Route]) -> Result<Value, String> {
             methods.insert(route.method.to_lowercase(), operation(route, &mut schemas)?);
         }
     }
-    let refusal = refusal(&mut schemas);
+    let refusal = error_response(&mut schemas);
     Ok(json!({
         "openapi": "3.1.0",
         "info": {
@@ -81,7 +81,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
     Ok(operation.finish(route.id, if is_tag { collection } else { CLUSTER_TAG }, route.about))
 }
 
-fn refusal(schemas: &mut Schemas) -> Value {
+fn error_response(schemas: &mut Schemas) -> Value {
     let schema = schemas.response(SchemaGenerator::subschema_for::<RefusalShape<'_>>);
     json!({
         "description": "The request failed. After 408, 429 or 503, it had no effect and can be \

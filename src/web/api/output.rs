@@ -23,7 +23,7 @@ use crate::web::response;
 use crate::wire::message::Refusal;
 
 /// The output stream of one client.
-struct Printed {
+struct OutputStream {
     ctx: Arc<Ctx>,
     reader: OutputReader,
     /// The item that was read before the response started.
@@ -50,9 +50,10 @@ pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
     if !matches!(first, Some(Heard::Attempt { .. })) {
-        arrays::point_to_elements(&call, id, &mut answer).await;
+        arrays::add_elements_header(&call, id, &mut answer).await;
     }
-    let printed = Printed { ctx: call.ctx, reader, first, retries: follow || !is_full, is_full };
+    let printed =
+        OutputStream { ctx: call.ctx, reader, first, retries: follow || !is_full, is_full };
     let parts = unfold(Some(printed), |printed| async move {
         let mut printed = printed?;
         let part = printed.next().await.transpose()?;
@@ -65,7 +66,7 @@ pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     Ok(Text(answer))
 }
 
-impl Printed {
+impl OutputStream {
     /// Returns the next bytes, or `None` at the end.
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let draining = self.ctx.stop.draining();

@@ -22,16 +22,16 @@ pub(super) struct RulesBody {
     #[schemars(with = "bool")]
     draining: Option<bool>,
     /// Maximum number of running jobs.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "deserialize_present")]
     #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit: Option<Option<u32>>,
     /// Maximum number of starts per period.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "deserialize_present")]
     rate: Option<Option<RateBody>>,
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "deserialize_present")]
     retain: Option<Option<RetainBody>>,
     /// Maximum number of running jobs in each group.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "deserialize_present")]
     #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit_per_group: Option<Option<u32>>,
     /// Start each group's jobs strictly in order. Requires `limit_per_group`, and ends when that
@@ -39,7 +39,7 @@ pub(super) struct RulesBody {
     #[schemars(with = "bool")]
     ordered: Option<bool>,
     /// Maximum number of starts per period in each group.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "deserialize_present")]
     rate_per_group: Option<Option<RateBody>>,
 }
 
@@ -52,7 +52,9 @@ pub(super) struct Changes {
 }
 
 /// Distinguishes `null` from an omitted key.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
+fn deserialize_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
@@ -105,7 +107,7 @@ impl RulesBody {
             ("rate", self.rate.map(rate_change)),
             ("retain", self.retain.map(retain)),
         ] {
-            queue.extend(change.map(|change| validated(key, change)).transpose()?);
+            queue.extend(change.map(|change| validate(key, change)).transpose()?);
         }
         // `false` clears both `paused` and `draining`, so apply it first.
         collections::sort_by_key(&mut queue, |change| *change != QueueChange::Resume);
@@ -115,7 +117,7 @@ impl RulesBody {
             ("rate_per_group", self.rate_per_group.map(rate_change), false),
         ] {
             let Some(change) = change else { continue };
-            let change = queue_rules::per_group(validated(key, change)?, ordered);
+            let change = queue_rules::to_group_rule(validate(key, change)?, ordered);
             per_group.push(change.map_err(Refusal::invalid)?);
         }
         if queue.is_empty() && per_group.is_empty() {
@@ -128,7 +130,7 @@ impl RulesBody {
     }
 }
 
-fn validated(key: &str, change: Result<QueueChange, String>) -> Result<QueueChange, Refusal> {
+fn validate(key: &str, change: Result<QueueChange, String>) -> Result<QueueChange, Refusal> {
     let change = change.and_then(|change| change.fault().map_or(Ok(change), Err));
     change.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }

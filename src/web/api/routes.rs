@@ -193,13 +193,13 @@ fn matches(route: &str, path: &str) -> Option<Vec<String>> {
 }
 
 /// Dispatches a request under `/api/v1/`.
-pub(in crate::web) async fn answer(mut call: Call, path: &str) -> Response {
+pub(in crate::web) async fn respond(mut call: Call, path: &str) -> Response {
     let mut methods = Vec::new();
     for route in ROUTES {
         let Some(named) = matches(route.path, path) else { continue };
         if route.method == call.method.as_str() {
             if let Err(refusal) = route.access.check(&call.pass) {
-                return response::closing(response::refused(&refusal));
+                return response::with_connection_close(response::refused(&refusal));
             }
             call.named = named;
             return match (route.run)(call).await {

@@ -10,7 +10,7 @@ use crate::format::json::JobShape;
 use crate::format::schema;
 use crate::net::replica_queries;
 use crate::types::JobId;
-use crate::web::api::batch::{bounded, parse_ids};
+use crate::web::api::batch::{bounded_list, parse_ids};
 use crate::web::api::jobs::prefers_minimal;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
@@ -24,7 +24,7 @@ use crate::wire::rights;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Wait")]
 pub(super) struct WaitBody {
-    #[serde(deserialize_with = "bounded")]
+    #[serde(deserialize_with = "bounded_list")]
     #[schemars(with = "Vec<JobId>", length(max = WAIT_JOBS_MAX))]
     ids: Vec<String>,
     /// How long to wait for the last job, up to 30s.
@@ -72,7 +72,8 @@ pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Ref
     let Reply::Waited(results) = rights::shown(&call.pass, reply) else {
         return Err(misplaced());
     };
-    let errors = hidden.into_iter().map(|id| ErrorShape::new(id, rights::no_job(id))).collect();
+    let errors =
+        hidden.into_iter().map(|id| ErrorShape::new(id, rights::job_not_found(id))).collect();
     let mut waited = Waited { jobs: Vec::new(), errors };
     for (id, result) in ids.into_iter().zip(results) {
         match result {

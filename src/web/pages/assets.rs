@@ -39,7 +39,7 @@ pub(super) fn hash() -> &'static str {
     })
 }
 
-pub(super) fn answer(requested_hash: &str, name: &str) -> Response {
+pub(super) fn respond(requested_hash: &str, name: &str) -> Response {
     let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else {
         return response::refused(&Refusal::not_found("this file does not exist"));
     };
@@ -80,7 +80,7 @@ mod tests {
     fn every_imported_script_is_served() {
         for rest in FILES.iter().flat_map(|(_, text)| text.split(" './").skip(1)) {
             let name = rest.split('\'').next().unwrap();
-            assert!(name.is_empty() || answer("", name).status() == StatusCode::OK, "{name}");
+            assert!(name.is_empty() || respond("", name).status() == StatusCode::OK, "{name}");
         }
     }
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::net::http::messages::Response;
 use crate::net::permits::Place;
 use crate::net::shared::Ctx;
-use crate::web::api::events::stream_of;
+use crate::web::api::events::event_stream_response;
 use crate::web::pages::layout::{Warning, Zone};
 use crate::web::request::{Call, applied};
 use crate::wire::message::Refusal;
@@ -26,16 +26,19 @@ struct Heartbeats {
     ctx: Arc<Ctx>,
     zone: Zone,
     has_started: bool,
-    _place: Place,
+    _permit: Place,
 }
 
 pub(super) fn stream(call: Call) -> Result<Response, Refusal> {
     call.query.end()?;
     let full = || Refusal::exhausted("too many pages are open on this node", 5000);
     let place = call.site.streams.take().ok_or_else(full)?;
-    let (ctx, zone) = (Arc::clone(&call.ctx), Zone::of(&call.headers));
-    let beats = Heartbeats { ctx: call.ctx, zone, has_started: false, _place: place };
-    Ok(stream_of(&ctx, unfold(beats, |mut beats| async move { Some((beats.next().await, beats)) })))
+    let (ctx, zone) = (Arc::clone(&call.ctx), Zone::from_headers(&call.headers));
+    let beats = Heartbeats { ctx: call.ctx, zone, has_started: false, _permit: place };
+    Ok(event_stream_response(
+        &ctx,
+        unfold(beats, |mut beats| async move { Some((beats.next().await, beats)) }),
+    ))
 }
 
 impl Heartbeats {
@@ -43,7 +46,7 @@ impl Heartbeats {
         if std::mem::replace(&mut self.has_started, true) {
             task::sleep(HEARTBEAT_INTERVAL).await;
         }
-        let warning = Warning::of(&self.ctx).map(|warning| warning.text(&self.zone));
+        let warning = Warning::current(&self.ctx).map(|warning| warning.text(&self.zone));
         let beat = json!({ "index": applied(&self.ctx).to_string(), "warning": warning });
         Bytes::from(format!("data: {beat}\n\n"))
     }

@@ -20,14 +20,14 @@ use crate::web::site::not_allowed;
 use crate::wire::message::{Refusal, Request};
 use crate::wire::rights;
 
-pub(in crate::web) async fn answer(call: Call, backlog: Arc<BacklogHistory>) -> Response {
+pub(in crate::web) async fn respond(call: Call, backlog: Arc<BacklogHistory>) -> Response {
     let path = call.path.clone();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     if call.method != Method::GET && path != "/do" {
         return not_allowed(&["GET", "HEAD"]);
     }
     if let ["ui", hash, name] = segments.as_slice() {
-        return assets::answer(hash, name);
+        return assets::respond(hash, name);
     }
     let frame = Frame::new(&call);
     let may_compress = compression::is_accepted(&call.headers);
@@ -67,7 +67,7 @@ async fn page(
         ["cluster"] => cluster::page(call).await,
         ["log"] => log::page(call).await,
         ["do"] if call.method == Method::GET => Ok(see_other("./")),
-        ["do"] => Ok(actions::answer(call).await),
+        ["do"] => Ok(actions::handle_action(call).await),
         ["ui", "live"] => live::stream(call),
         _ => Err(Refusal::not_found("this page does not exist")),
     }

@@ -41,24 +41,25 @@ fn some_list<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<Fin
 
 impl Health {
     /// Derives the findings that a status shows by itself. An older node reports no others.
-    pub(crate) fn of(status: ClusterStatus) -> Self {
-        let mut findings = Vec::from_iter(diverged(&status.nodes));
+    pub(crate) fn from_status(status: ClusterStatus) -> Self {
+        let mut findings = Vec::from_iter(divergence_finding(&status.nodes));
         if status.leader.is_none() {
             let cause = "The cluster has no leader, so it accepts and starts no jobs.".into();
             let remedy = "A majority of the nodes must be running and able to reach each other.";
             findings.insert(0, Finding::problem(kinds::NO_LEADER, None, cause, remedy));
         }
-        findings.extend(status.nodes.iter().filter_map(|node| of_node(node, status.from_leader)));
+        findings
+            .extend(status.nodes.iter().filter_map(|node| node_finding(node, status.from_leader)));
         collections::sort_by_key(&mut findings, |finding| !finding.is_problem);
         Self { status, findings }
     }
 
     /// Returns the health in a response to [`Request::GetHealth`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a status")]
-    pub(crate) fn of_reply(reply: Reply) -> Option<Self> {
+    pub(crate) fn from_reply(reply: Reply) -> Option<Self> {
         match reply {
             Reply::Health { status, findings } => Some(Self { status: *status, findings }),
-            Reply::ClusterStatus(status) => Some(Self::of(*status)),
+            Reply::ClusterStatus(status) => Some(Self::from_status(*status)),
             _ => None,
         }
     }
@@ -81,7 +82,7 @@ impl Health {
     }
 }
 
-fn of_node(node: &NodeStatus, is_from_leader: bool) -> Option<Finding> {
+fn node_finding(node: &NodeStatus, is_from_leader: bool) -> Option<Finding> {
     let NodeStatus { id, addr, .. } = node;
     Some(match node.role.as_str() {
         "rolled-back" => Finding::problem(
@@ -102,7 +103,7 @@ fn of_node(node: &NodeStatus, is_from_leader: bool) -> Option<Finding> {
             format!("Node {id} has damaged data that is not repaired yet."),
             "See that node's log.",
         ),
-        _ if is_from_leader && !node.is_alive => unreachable(*id, addr),
+        _ if is_from_leader && !node.is_alive => unreachable_finding(*id, addr),
         "healing" => Finding::warning(
             kinds::HEALING,
             Some(*id),
@@ -113,14 +114,14 @@ fn of_node(node: &NodeStatus, is_from_leader: bool) -> Option<Finding> {
     })
 }
 
-pub(crate) fn unreachable(id: NodeId, addr: &str) -> Finding {
+pub(crate) fn unreachable_finding(id: NodeId, addr: &str) -> Finding {
     let remedy = "Start it or repair its network. It catches up automatically when it is back.";
     let cause = format!("Node {id} ({addr}) is unreachable.");
     Finding::problem(kinds::UNREACHABLE, Some(id), cause, remedy)
 }
 
 /// Finds two nodes whose digests differ at the same index.
-fn diverged(nodes: &[NodeStatus]) -> Option<Finding> {
+fn divergence_finding(nodes: &[NodeStatus]) -> Option<Finding> {
     let known = nodes.iter().filter(|it| it.digest_index > Index(0) && !it.digest.is_empty());
     let pairs = known.clone().flat_map(|one| known.clone().map(move |other| (one, other)));
     let mut differing = pairs.filter(|(one, other)| {
@@ -163,7 +164,7 @@ mod tests {
         );
         assert_eq!(Request::from_frame(&request.to_frame(1)), Ok(request));
         let status = ClusterStatus::default();
-        for findings in [vec![], vec![unreachable(NodeId(2), "b:7101")]] {
+        for findings in [vec![], vec![unreachable_finding(NodeId(2), "b:7101")]] {
             let reply = Reply::Health { status: Box::new(status.clone()), findings };
             let frame = reply.to_frame(1);
             assert_eq!(Reply::from_frame(&frame), Ok(reply));

@@ -9,7 +9,7 @@ use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId};
 
 /// Maximum output in one [`OutputAnswer`].
-pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 10;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The reads that a worker should answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(crate) struct OutputRead {
 
 impl OutputRead {
     /// Returns an answer without output.
-    pub(crate) fn answer(&self, found: Found) -> OutputAnswer {
+    pub(crate) fn empty_response(&self, found: Found) -> OutputAnswer {
         let (ticket, bytes) = (self.ticket, Bytes::new());
         OutputAnswer { ticket, found, attempt: 0, from: 0, bytes, over: false, layout: None }
     }

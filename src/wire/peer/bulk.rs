@@ -7,8 +7,8 @@ use crate::types::Term;
 use crate::wire::error::{WireError, check_count, check_header, kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
-use crate::wire::positional::{Body, bytes16, meta, open};
-use crate::wire::refusal::{MESSAGE_BYTES_MAX, cut};
+use crate::wire::positional::{Body, expect_array, read_bytes16, read_meta};
+use crate::wire::refusal::{MESSAGE_BYTES_MAX, truncate};
 
 /// A message in the transfer of one snapshot to one follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl BulkMessage {
                 let mut body = Body::array(&mut out, 3, FIELDS_BYTES);
                 body.uint(term.0);
                 body.bool(*held);
-                body.text(cut(reason, MESSAGE_BYTES_MAX));
+                body.text(truncate(reason, MESSAGE_BYTES_MAX));
             }
             Self::Chunk { id, offset, data } => {
                 let mut body = Body::array(&mut out, 3, FIELDS_BYTES + data.len());
@@ -128,33 +128,33 @@ fn read(frame_kind: u8, body: &Bytes) -> Result<BulkMessage, PackError> {
     let mut reader = Reader::new(body);
     let message = match frame_kind {
         kind::OFFER => {
-            open(&mut reader, 4)?;
-            let (term, meta) = (Term(reader.unsigned()?), meta(&mut reader)?);
-            let (id, bytes) = (bytes16(&mut reader)?, reader.unsigned()?);
+            expect_array(&mut reader, 4)?;
+            let (term, meta) = (Term(reader.unsigned()?), read_meta(&mut reader)?);
+            let (id, bytes) = (read_bytes16(&mut reader)?, reader.unsigned()?);
             BulkMessage::Offer { term, meta, id, bytes }
         }
         kind::ACCEPT => {
-            open(&mut reader, 2)?;
-            BulkMessage::Accept { id: bytes16(&mut reader)?, offset: reader.unsigned()? }
+            expect_array(&mut reader, 2)?;
+            BulkMessage::Accept { id: read_bytes16(&mut reader)?, offset: reader.unsigned()? }
         }
         kind::DECLINE => {
-            open(&mut reader, 3)?;
+            expect_array(&mut reader, 3)?;
             let (term, held) = (Term(reader.unsigned()?), reader.boolean()?);
-            let reason = cut(reader.str()?, MESSAGE_BYTES_MAX).to_owned();
+            let reason = truncate(reader.str()?, MESSAGE_BYTES_MAX).to_owned();
             BulkMessage::Decline { term, held, reason }
         }
         kind::CHUNK => {
-            open(&mut reader, 3)?;
-            let (id, offset) = (bytes16(&mut reader)?, reader.unsigned()?);
+            expect_array(&mut reader, 3)?;
+            let (id, offset) = (read_bytes16(&mut reader)?, reader.unsigned()?);
             BulkMessage::Chunk { id, offset, data: body.slice_ref(reader.bytes()?) }
         }
         kind::WINDOW => {
-            open(&mut reader, 2)?;
-            BulkMessage::Window { id: bytes16(&mut reader)?, offset: reader.unsigned()? }
+            expect_array(&mut reader, 2)?;
+            BulkMessage::Window { id: read_bytes16(&mut reader)?, offset: reader.unsigned()? }
         }
         _ => {
-            open(&mut reader, 1)?;
-            BulkMessage::Done { id: bytes16(&mut reader)? }
+            expect_array(&mut reader, 1)?;
+            BulkMessage::Done { id: read_bytes16(&mut reader)? }
         }
     };
     reader.finish()?;

@@ -13,7 +13,7 @@ use crate::types::{Index, Millis, Term};
 use crate::wire::error::{WireError, check_flags, kind_name};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HEADER_BYTES};
 use crate::wire::kind;
-use crate::wire::positional::{Body, bytes16, index, meta, open, term};
+use crate::wire::positional::{Body, expect_array, read_bytes16, read_index, read_meta, read_term};
 
 /// Maximum entries accepted in one `AppendEntries`. The leader sends far fewer.
 pub const ENTRIES_MAX: usize = 1 << 16;
@@ -32,14 +32,14 @@ pub const SLICE_BYTES_MIN: usize = 4 << 10;
 
 /// A slice must cover at least 1/8 of its frame. The log therefore uses at most eight times its
 /// accounted memory.
-const SLICE_PART: usize = 8;
+const SLICE_DIVISOR: usize = 8;
 
 /// Memory allowed for decoded `Entry` structs, per byte of the frame. Entries that contain a
 /// command need far less.
-const ENTRY_ROOM_PER_BYTE: usize = 3;
+const ENTRY_ALLOWANCE_PER_BYTE: usize = 3;
 
-/// Added to the allowance of [`ENTRY_ROOM_PER_BYTE`].
-const ENTRY_ROOM_BYTES: usize = 48 << 10;
+/// Added to the allowance of [`ENTRY_ALLOWANCE_PER_BYTE`].
+const ENTRY_ALLOWANCE_BYTES: usize = 48 << 10;
 
 /// A Raft message and the status fields that accompany it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,13 +118,13 @@ impl PeerMessage {
     fn write(&self, out: &mut BytesMut) {
         match &self.message {
             Message::PreVote { term, last_index, last_term } => {
-                self.fields(out, 0, 0, &[term.0, last_index.0, last_term.0]);
+                self.write_fields(out, 0, 0, &[term.0, last_index.0, last_term.0]);
             }
             Message::PreVoteReply { term, granted } | Message::VoteReply { term, granted } => {
-                self.fields(out, 1, 0, &[term.0]).bool(*granted);
+                self.write_fields(out, 1, 0, &[term.0]).bool(*granted);
             }
             Message::Vote { term, last_index, last_term, transfer } => {
-                self.fields(out, 1, 0, &[term.0, last_index.0, last_term.0]).bool(*transfer);
+                self.write_fields(out, 1, 0, &[term.0, last_index.0, last_term.0]).bool(*transfer);
             }
             Message::AppendEntries {
                 term,
@@ -137,26 +137,30 @@ impl PeerMessage {
             } => {
                 let bytes = self.entries_bytes();
                 let numbers = [term.0, prev_index.0, prev_term.0, commit_index.0, *session, *round];
-                write_entries(&mut self.fields(out, 1, bytes, &numbers), *prev_index, entries);
+                write_entries(
+                    &mut self.write_fields(out, 1, bytes, &numbers),
+                    *prev_index,
+                    entries,
+                );
             }
             Message::AppendReply { term, outcome, session, round, healing } => {
-                let mut body = self.fields(out, 1, 0, &[term.0, *session, *round]);
+                let mut body = self.write_fields(out, 1, 0, &[term.0, *session, *round]);
                 write_outcome(&mut body, outcome, *healing);
             }
             Message::InstallSnapshot { term, meta } => {
-                self.fields(out, 1, 0, &[term.0]).meta(meta);
+                self.write_fields(out, 1, 0, &[term.0]).meta(meta);
             }
             Message::TimeoutNow { term } => {
-                self.fields(out, 0, 0, &[term.0]);
+                self.write_fields(out, 0, 0, &[term.0]);
             }
             Message::ReadIndex { term, token, healing: false } => {
-                self.fields(out, 0, 0, &[term.0, *token]);
+                self.write_fields(out, 0, 0, &[term.0, *token]);
             }
             Message::ReadIndex { term, token, healing: true } => {
-                self.fields(out, 1, 0, &[term.0, *token]).bool(true);
+                self.write_fields(out, 1, 0, &[term.0, *token]).bool(true);
             }
             Message::ReadIndexReply { term, token, index } => {
-                let mut body = self.fields(out, 1, 0, &[term.0, *token]);
+                let mut body = self.write_fields(out, 1, 0, &[term.0, *token]);
                 match index {
                     Some(index) => body.uint(index.0),
                     None => body.nil(),
@@ -174,7 +178,7 @@ impl PeerMessage {
     fn read(frame: &Frame) -> Result<Self, PackError> {
         let mut reader = Reader::new(&frame.body);
         if frame.kind == kind::READ_INDEX {
-            return read_question(frame, &mut reader);
+            return read_read_index(frame, &mut reader);
         }
         let fields = match frame.kind {
             kind::TIMEOUT_NOW => 1,
@@ -183,9 +187,9 @@ impl PeerMessage {
             kind::VOTE | kind::APPEND_REPLY => 4,
             _ => 7,
         };
-        open(&mut reader, COMMON_FIELDS + fields)?;
+        expect_array(&mut reader, COMMON_FIELDS + fields)?;
         let wall_ms = Millis(reader.unsigned()?);
-        let applied_index = index(&mut reader)?;
+        let applied_index = read_index(&mut reader)?;
         let digests = read_digests(&mut reader)?;
         let message = read_message(frame, &mut reader)?;
         reader.finish()?;
@@ -194,7 +198,7 @@ impl PeerMessage {
 
     /// Writes the common fields and `numbers`. `more` is the number of fields that the caller will
     /// append. `bytes` is the size of the entries in those fields.
-    fn fields<'a>(
+    fn write_fields<'a>(
         &self,
         out: &'a mut BytesMut,
         more: usize,
@@ -218,23 +222,23 @@ impl PeerMessage {
 }
 
 fn read_message(frame: &Frame, reader: &mut Reader<'_>) -> Result<Message, PackError> {
-    let sent_term = term(reader)?;
+    let sent_term = read_term(reader)?;
     Ok(match frame.kind {
         kind::PRE_VOTE => {
-            let (last_index, last_term) = (index(reader)?, term(reader)?);
+            let (last_index, last_term) = (read_index(reader)?, read_term(reader)?);
             Message::PreVote { term: sent_term, last_index, last_term }
         }
         kind::PRE_VOTE_REPLY => {
             Message::PreVoteReply { term: sent_term, granted: reader.boolean()? }
         }
         kind::VOTE => {
-            let (last_index, last_term) = (index(reader)?, term(reader)?);
+            let (last_index, last_term) = (read_index(reader)?, read_term(reader)?);
             Message::Vote { term: sent_term, last_index, last_term, transfer: reader.boolean()? }
         }
         kind::VOTE_REPLY => Message::VoteReply { term: sent_term, granted: reader.boolean()? },
         kind::APPEND_ENTRIES => {
-            let (prev_index, prev_term) = (index(reader)?, term(reader)?);
-            let commit_index = index(reader)?;
+            let (prev_index, prev_term) = (read_index(reader)?, read_term(reader)?);
+            let commit_index = read_index(reader)?;
             let (session, round) = (reader.unsigned()?, reader.unsigned()?);
             let entries = read_entries(reader, &frame.body, prev_index)?;
             Message::AppendEntries {
@@ -252,11 +256,13 @@ fn read_message(frame: &Frame, reader: &mut Reader<'_>) -> Result<Message, PackE
             let (outcome, healing) = read_outcome(reader)?;
             Message::AppendReply { term: sent_term, outcome, session, round, healing }
         }
-        kind::INSTALL_SNAPSHOT => Message::InstallSnapshot { term: sent_term, meta: meta(reader)? },
+        kind::INSTALL_SNAPSHOT => {
+            Message::InstallSnapshot { term: sent_term, meta: read_meta(reader)? }
+        }
         kind::TIMEOUT_NOW => Message::TimeoutNow { term: sent_term },
         _ => {
             let token = reader.unsigned()?;
-            let index = if reader.nil()? { None } else { Some(index(reader)?) };
+            let index = if reader.nil()? { None } else { Some(read_index(reader)?) };
             Message::ReadIndexReply { term: sent_term, token, index }
         }
     })
@@ -270,8 +276,8 @@ fn read_digests(reader: &mut Reader<'_>) -> Result<Vec<(Index, u128)>, PackError
         )));
     }
     let digest = |_| {
-        open(reader, 2)?;
-        Ok((index(reader)?, u128::from_be_bytes(bytes16(reader)?)))
+        expect_array(reader, 2)?;
+        Ok((read_index(reader)?, u128::from_be_bytes(read_bytes16(reader)?)))
     };
     (0..count).map(digest).collect()
 }
@@ -301,7 +307,8 @@ fn read_entries(
         )));
     }
     // An `Entry` is larger than its smallest encoding, so check the count before allocating.
-    let room = frame.len().saturating_mul(ENTRY_ROOM_PER_BYTE).saturating_add(ENTRY_ROOM_BYTES);
+    let room =
+        frame.len().saturating_mul(ENTRY_ALLOWANCE_PER_BYTE).saturating_add(ENTRY_ALLOWANCE_BYTES);
     if count.saturating_mul(size_of::<Entry>()) > room {
         return Err(PackError::Mismatch(format!(
             "implausible count: {count} entries in {} bytes",
@@ -314,17 +321,22 @@ fn read_entries(
         last = last
             .checked_add(1)
             .ok_or_else(|| PackError::Mismatch("an entry index is beyond 64 bits".into()))?;
-        open(reader, 3)?;
+        expect_array(reader, 3)?;
         let term = Term(reader.unsigned()?);
         let kind = entry_kind(reader.unsigned()?)?;
-        entries.push(Entry { index: Index(last), term, kind, data: kept(reader.bytes()?, frame) });
+        entries.push(Entry {
+            index: Index(last),
+            term,
+            kind,
+            data: slice_or_copy(reader.bytes()?, frame),
+        });
     }
     Ok(entries)
 }
 
 /// Slices or copies an entry's data; see [`SLICE_BYTES_MIN`].
-fn kept(data: &[u8], frame: &Bytes) -> Bytes {
-    if data.len() >= SLICE_BYTES_MIN && data.len() >= frame.len() / SLICE_PART {
+fn slice_or_copy(data: &[u8], frame: &Bytes) -> Bytes {
+    if data.len() >= SLICE_BYTES_MIN && data.len() >= frame.len() / SLICE_DIVISOR {
         frame.slice_ref(data)
     } else {
         Bytes::copy_from_slice(data)
@@ -375,11 +387,11 @@ fn write_outcome(body: &mut Body<'_>, outcome: &AppendOutcome, healing: Option<u
 fn read_outcome(reader: &mut Reader<'_>) -> Result<(AppendOutcome, Option<u64>), PackError> {
     let count = reader.array_head()?;
     let outcome = match (count, reader.boolean()?) {
-        (2 | 3, true) => AppendOutcome::Accepted { match_index: index(reader)? },
+        (2 | 3, true) => AppendOutcome::Accepted { match_index: read_index(reader)? },
         (4 | 5, false) => AppendOutcome::Rejected {
-            prev_index: index(reader)?,
-            hint_index: index(reader)?,
-            hint_term: term(reader)?,
+            prev_index: read_index(reader)?,
+            hint_index: read_index(reader)?,
+            hint_term: read_term(reader)?,
         },
         (count, accepted) => {
             let what = format!("invalid append outcome ({count} elements, accepted = {accepted})");
@@ -391,16 +403,16 @@ fn read_outcome(reader: &mut Reader<'_>) -> Result<(AppendOutcome, Option<u64>),
 }
 
 /// Decodes a `READ_INDEX`. A healing node adds a top-level field to this message only.
-fn read_question(frame: &Frame, reader: &mut Reader<'_>) -> Result<PeerMessage, PackError> {
+fn read_read_index(frame: &Frame, reader: &mut Reader<'_>) -> Result<PeerMessage, PackError> {
     let count = reader.array_head()?;
     let healing = count == COMMON_FIELDS + 3;
     if !healing && count != COMMON_FIELDS + 2 {
         return Err(PackError::Mismatch(format!("unexpected field count {count}")));
     }
     let wall_ms = Millis(reader.unsigned()?);
-    let applied_index = index(reader)?;
+    let applied_index = read_index(reader)?;
     let digests = read_digests(reader)?;
-    let (term, token) = (term(reader)?, reader.unsigned()?);
+    let (term, token) = (read_term(reader)?, reader.unsigned()?);
     if healing && !reader.boolean()? {
         return Err(PackError::Mismatch("the healing flag must not be false".into()));
     }

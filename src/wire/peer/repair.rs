@@ -8,7 +8,7 @@ use crate::types::JobId;
 use crate::wire::error::{WireError, check_header, kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
-use crate::wire::positional::{Body, bytes16, open};
+use crate::wire::positional::{Body, expect_array, read_bytes16};
 
 /// Capacity for a body, apart from payload data.
 const FIELDS_BYTES: usize = 32;
@@ -65,10 +65,10 @@ impl RepairMessage {
 
     fn read(frame: &Frame) -> Result<Self, PackError> {
         let mut reader = Reader::new(&frame.body);
-        open(&mut reader, 1)?;
+        expect_array(&mut reader, 1)?;
         let message = match frame.kind {
-            kind::FETCH_PAYLOAD => Self::FetchPayload(JobId(bytes16(&mut reader)?)),
-            kind::FETCH_OUTPUT => Self::FetchOutput(JobId(bytes16(&mut reader)?)),
+            kind::FETCH_PAYLOAD => Self::FetchPayload(JobId(read_bytes16(&mut reader)?)),
+            kind::FETCH_OUTPUT => Self::FetchOutput(JobId(read_bytes16(&mut reader)?)),
             kind::DAMAGE => Self::Damage(reader.boolean()?),
             _ => match reader.nil()? {
                 true => Self::Payload(None),

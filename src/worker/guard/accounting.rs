@@ -21,7 +21,7 @@ use crate::worker::output_files::Budget;
 const EXIT_KILLED: i32 = 128 + Signal::KILL.as_raw();
 
 /// An error names the files in memory if they took at least this fraction of the limit.
-const FILES_PART: u64 = 10;
+const FILES_DIVISOR: u64 = 10;
 
 /// What the commands of one guard share.
 #[derive(Debug)]
@@ -96,20 +96,20 @@ pub(super) struct Account<'a> {
 }
 
 impl Account<'_> {
-    pub(super) fn started(&self, pid: Pid) {
+    pub(super) fn on_started(&self, pid: Pid) {
         let cgroup = self.cgroup.as_ref().and_then(Cgroup::memory_path);
         let limit_bytes = self.start.memory_limit_bytes.filter(|_| cgroup.is_none());
         self.shared.meters.open(self.start.fence, pid, cgroup, limit_bytes);
     }
 
     /// Ends the sampling, before the command is reaped.
-    pub(super) fn exited(&mut self) {
+    pub(super) fn on_exited(&mut self) {
         self.reading = self.shared.meters.close(self.start.fence);
     }
 
     /// Combines the samples with the kernel's figures. Samples miss short peaks, and `reaped`
     /// misses processes that ran at the same time, or that their parents did not reap.
-    pub(super) fn reaped(&mut self, reaped: &Reaped) {
+    pub(super) fn on_reaped(&mut self, reaped: &Reaped) {
         let cgroup = self.cgroup.as_ref();
         let cpu_ms = cgroup.map_or(self.reading.cpu_ms, Cgroup::cpu_ms);
         self.usage.cpu_ms = Some(reaped.cpu_ms.max(cpu_ms));
@@ -140,7 +140,7 @@ impl Account<'_> {
     }
 
     /// Rewrites a failure that a lack of memory or tasks has caused.
-    pub(super) fn explain(&mut self, mut verdict: Verdict, signal: Option<i32>) -> Verdict {
+    pub(super) fn explain_failure(&mut self, mut verdict: Verdict, signal: Option<i32>) -> Verdict {
         if verdict.completed {
             return verdict;
         }
@@ -149,7 +149,7 @@ impl Account<'_> {
         if let Some(limit) = self.start.memory_limit_bytes.filter(|_| has_exceeded) {
             // The kernel kills at the limit, which is usually between two samples.
             self.usage.peak_memory_bytes = self.usage.peak_memory_bytes.max(Some(limit));
-            return Verdict::failed(self.out_of_memory(limit));
+            return Verdict::failed(self.out_of_memory_message(limit));
         }
         let is_killed =
             signal == Some(Signal::KILL.as_raw()) || verdict.exit_code == Some(EXIT_KILLED);
@@ -165,9 +165,9 @@ impl Account<'_> {
         verdict
     }
 
-    fn out_of_memory(&self, limit: u64) -> String {
+    fn out_of_memory_message(&self, limit: u64) -> String {
         let files = self.cgroup.as_ref().and_then(Cgroup::files_bytes);
-        let files = files.filter(|bytes| *bytes >= limit / FILES_PART).map(|bytes| {
+        let files = files.filter(|bytes| *bytes >= limit / FILES_DIVISOR).map(|bytes| {
             format!(", with {} of files in a tmpfs such as /tmp or /dev/shm", format_bytes(bytes))
         });
         format!(

@@ -17,7 +17,7 @@ use rustix::process::{Resource, geteuid, getrlimit};
 
 use crate::types::Fence;
 use crate::worker::guard::delegation::is_delegated;
-use crate::worker::guard::process_tree::{Sample, counter};
+use crate::worker::guard::process_tree::{Sample, parse_counter};
 
 const MOUNT: &str = "/sys/fs/cgroup";
 
@@ -32,7 +32,7 @@ const TASKS_PER_SLOT: u64 = 2;
 const SPARE_TASKS: u64 = 32;
 
 /// The commands get at least this fraction of a limit that is too small for that reserve.
-const COMMANDS_PART_MIN: u64 = 4;
+const COMMANDS_SHARE_DIVISOR: u64 = 4;
 
 /// The keys of `memory.stat` for what the kernel cannot drop, and so counts against a limit. The
 /// `anon` lists include files in memory, and exclude pages that were freed with `MADV_FREE`.
@@ -53,8 +53,8 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
 /// Prepares this process's cgroup for commands, and returns the parent of their cgroups. The
 /// process must not have started a guard yet.
 pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<PathBuf> {
-    let path = own_delegated().and_then(|root| {
-        divide(&root, slots, limits_memory)
+    let path = own_delegated_cgroup().and_then(|root| {
+        create_children(&root, slots, limits_memory)
             .inspect_err(|error| log::warn!("cannot use the cgroup {}: {error}", root.display()))
             .ok()?
     });
@@ -71,18 +71,18 @@ pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<Path
 }
 
 /// Returns this process's cgroup, if it is delegated and has no other process.
-fn own_delegated() -> Option<PathBuf> {
+fn own_delegated_cgroup() -> Option<PathBuf> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     let root = Path::new(MOUNT).join(own.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    let is_usable = number(&root, "cgroup.procs") == Some(std::process::id().into())
+    let is_usable = read_number(&root, "cgroup.procs") == Some(std::process::id().into())
         && access(&root, Access::WRITE_OK).is_ok()
         && is_delegated(&root);
     is_usable.then_some(root)
 }
 
 /// Creates `worker` and `commands`, unless there is nothing to limit.
-fn divide(root: &Path, slots: u32, limits_memory: bool) -> io::Result<Option<PathBuf>> {
-    let is_available = |controller| lists(root, "cgroup.controllers", controller);
+fn create_children(root: &Path, slots: u32, limits_memory: bool) -> io::Result<Option<PathBuf>> {
+    let is_available = |controller| lists_controller(root, "cgroup.controllers", controller);
     let tasks_max = lowest_task_limit(root).filter(|_| is_available("pids"));
     let memory = (limits_memory && is_available("memory")).then_some("+memory");
     let controllers = Vec::from_iter(tasks_max.map(|_| "+pids").into_iter().chain(memory));
@@ -97,32 +97,33 @@ fn divide(root: &Path, slots: u32, limits_memory: bool) -> io::Result<Option<Pat
         fs::write(cgroup.join("cgroup.subtree_control"), controllers.join(" "))?;
     }
     if let Some(limit) = tasks_max {
-        let present = number(root, "pids.current").unwrap_or_default();
+        let present = read_number(root, "pids.current").unwrap_or_default();
         let left = limit.saturating_sub(present + TASKS_PER_SLOT * u64::from(slots) + SPARE_TASKS);
-        fs::write(commands.join("pids.max"), left.max(limit / COMMANDS_PART_MIN).to_string())?;
+        fs::write(commands.join("pids.max"), left.max(limit / COMMANDS_SHARE_DIVISOR).to_string())?;
     }
     Ok(Some(commands))
 }
 
 /// Returns the lowest limit on tasks of the cgroup, its ancestors, the user and the kernel.
 fn lowest_task_limit(root: &Path) -> Option<u64> {
-    let of_cgroups = root.ancestors().map(|cgroup| number(cgroup, "pids.max"));
-    let of_kernel = ["threads-max", "pid_max"].map(|it| number(Path::new("/proc/sys/kernel"), it));
+    let of_cgroups = root.ancestors().map(|cgroup| read_number(cgroup, "pids.max"));
+    let of_kernel =
+        ["threads-max", "pid_max"].map(|it| read_number(Path::new("/proc/sys/kernel"), it));
     let of_user = getrlimit(Resource::Nproc).current.filter(|_| !geteuid().is_root());
     of_cgroups.chain(of_kernel).chain([of_user]).flatten().min()
 }
 
 /// Returns an empty text if the kernel lacks the file.
-fn text(cgroup: &Path, file: &str) -> String {
+fn read_text(cgroup: &Path, file: &str) -> String {
     fs::read_to_string(cgroup.join(file)).unwrap_or_default()
 }
 
-fn number(cgroup: &Path, file: &str) -> Option<u64> {
-    text(cgroup, file).trim().parse().ok()
+fn read_number(cgroup: &Path, file: &str) -> Option<u64> {
+    read_text(cgroup, file).trim().parse().ok()
 }
 
-fn lists(cgroup: &Path, file: &str, controller: &str) -> bool {
-    text(cgroup, file).split_whitespace().any(|it| it == controller)
+fn lists_controller(cgroup: &Path, file: &str, controller: &str) -> bool {
+    read_text(cgroup, file).split_whitespace().any(|it| it == controller)
 }
 
 /// The cgroup that contains those of the commands.
@@ -138,9 +139,9 @@ pub(super) struct Parent {
 impl Parent {
     /// `slots` is the worker's number of slots.
     pub(super) fn read(path: PathBuf, slots: u32) -> Self {
-        let is_enabled = |controller| lists(&path, "cgroup.subtree_control", controller);
+        let is_enabled = |controller| lists_controller(&path, "cgroup.subtree_control", controller);
         let has_memory = is_enabled("memory");
-        let shared_tasks_max = number(&path, "pids.max").filter(|_| is_enabled("pids"));
+        let shared_tasks_max = read_number(&path, "pids.max").filter(|_| is_enabled("pids"));
         Self { path, has_memory, shared_tasks_max, slots: slots.max(1) }
     }
 
@@ -206,24 +207,25 @@ impl Cgroup {
 
     /// Returns the CPU time of all processes that have been in the cgroup.
     pub(super) fn cpu_ms(&self) -> u64 {
-        counter(&text(&self.path, "cpu.stat"), "usage_usec").unwrap_or_default() / 1000
+        parse_counter(&read_text(&self.path, "cpu.stat"), "usage_usec").unwrap_or_default() / 1000
     }
 
     /// Returns the size of the files that the exited command has left in memory, as in a tmpfs.
     pub(super) fn files_bytes(&self) -> Option<u64> {
-        let stat = self.has_memory.then(|| text(&self.path, "memory.stat"))?;
-        counter(&stat, "shmem").filter(|bytes| *bytes > 0)
+        let stat = self.has_memory.then(|| read_text(&self.path, "memory.stat"))?;
+        parse_counter(&stat, "shmem").filter(|bytes| *bytes > 0)
     }
 
     /// Returns whether the kernel has killed the command because of this cgroup's limit.
     pub(super) fn has_exceeded(&self) -> bool {
-        let events = text(&self.path, "memory.events");
-        ["oom", "oom_kill"].into_iter().all(|name| counter(&events, name) > Some(0))
+        let events = read_text(&self.path, "memory.events");
+        ["oom", "oom_kill"].into_iter().all(|name| parse_counter(&events, name) > Some(0))
     }
 
     /// Returns the limit on tasks, if the kernel has denied the command one.
     pub(super) fn reached_task_limit(&self) -> Option<u64> {
-        self.tasks_max.filter(|_| counter(&text(&self.path, "pids.events"), "max") > Some(0))
+        self.tasks_max
+            .filter(|_| parse_counter(&read_text(&self.path, "pids.events"), "max") > Some(0))
     }
 }
 
@@ -245,12 +247,12 @@ impl Drop for Cgroup {
 
 /// Samples the memory of a cgroup.
 pub(super) fn sample(cgroup: &Path) -> Sample {
-    let stat = text(cgroup, "memory.stat");
-    let resident: u64 = UNRECLAIMABLE.into_iter().filter_map(|key| counter(&stat, key)).sum();
+    let stat = read_text(cgroup, "memory.stat");
+    let resident: u64 = UNRECLAIMABLE.into_iter().filter_map(|key| parse_counter(&stat, key)).sum();
     Sample {
         cpu_ms: 0,
-        memory_bytes: resident + number(cgroup, "memory.swap.current").unwrap_or_default(),
-        mapped_files_bytes: counter(&stat, "file_mapped").unwrap_or_default(),
+        memory_bytes: resident + read_number(cgroup, "memory.swap.current").unwrap_or_default(),
+        mapped_files_bytes: parse_counter(&stat, "file_mapped").unwrap_or_default(),
     }
 }
 

@@ -17,10 +17,10 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::accounting::Account;
 use crate::worker::guard::cgroup::Cgroup;
-use crate::worker::guard::command_output::{EVENTS_MAX, End, Output, OutputChannels};
-use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
-use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
-use crate::worker::guard::output_excerpt::{Excerpt, Kept};
+use crate::worker::guard::command_output::{EVENTS_MAX, ExitWatch, Output, OutputChannels};
+use crate::worker::guard::launch::{LaunchError, Launcher, truncate};
+use crate::worker::guard::leftover_processes::{KilledProcesses, terminate_leftovers};
+use crate::worker::guard::output_excerpt::{Excerpt, Excerpted};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::wakeups::TICK;
@@ -30,10 +30,10 @@ use crate::worker::supervisor::signalled_commands::was_asked_to_end;
 
 /// Maximum time spent reading output after a command exits. The limit is needed because an escaped
 /// process may hold the pipe forever. Later writes by that process get `SIGPIPE`.
-const DRAIN: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Interval between orphan scans during a drain.
-const DRAIN_STEP: Duration = Duration::from_millis(5);
+const DRAIN_SCAN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs a command that is already in the table, and reports its start and exit.
 pub(super) fn run(
@@ -48,9 +48,9 @@ pub(super) fn run(
     let verdict =
         match launcher.launch(start, table, account.cgroup.as_ref().map(Cgroup::procs_file)) {
             Ok((pid, output)) => {
-                account.started(pid);
+                account.on_started(pid);
                 if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
-                    table.lock().limit(fence, Moment::now().after(timeout));
+                    table.lock().set_timeout(fence, Moment::now().after(timeout));
                     // While commands run, the guard's loop finds a later deadline by itself.
                     if timeout <= TICK {
                         channels.notifier.wake();
@@ -63,12 +63,12 @@ pub(super) fn run(
                 }
                 let verdict = supervise(start, pid, output, table, channels, &mut account);
                 if account.shared.is_configured() {
-                    channels.announce(Measurement::Usage(fence, account.usage));
+                    channels.queue_measurement(Measurement::Usage(fence, account.usage));
                 }
                 verdict
             }
-            Err(LaunchError::Impossible(error)) => Verdict::failed(error),
-            Err(LaunchError::Unfit(why)) => {
+            Err(LaunchError::Command(error)) => Verdict::failed(error),
+            Err(LaunchError::Host(why)) => {
                 unfit = Some(why.clone());
                 Verdict::failed(why)
             }
@@ -77,13 +77,13 @@ pub(super) fn run(
     channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.send_event(seen));
     let taken = {
         let mut table = table.lock();
-        let taken = table.taken(fence);
+        let taken = table.kill_reason(fence);
         table.close(fence);
         taken
     };
     channels.send_event(&match unfit {
         Some(why) if taken.is_none() => Event::Unfit { fence, why },
-        Some(_) | None => ended(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
+        Some(_) | None => exit_event(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
     });
     let mut table = table.lock();
     table.threads -= 1;
@@ -92,7 +92,12 @@ pub(super) fn run(
     }
 }
 
-fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_ms: u64) -> Event {
+fn exit_event(
+    fence: Fence,
+    mut verdict: Verdict,
+    taken: Option<KillReason>,
+    timeout_ms: u64,
+) -> Event {
     match taken {
         Some(KillReason::LeaseLost) => verdict.error = Some("lease lost".into()),
         Some(KillReason::Ordered) => verdict.error = Some("ended by order".into()),
@@ -122,32 +127,32 @@ fn supervise(
     let limit = output_limit(start.keep_output);
     let file = Writer::new(&account.shared.output, start.job, fence, limit);
     let mut output = Output { pipes, excerpt: Excerpt::new(limit), file, channels };
-    output.read_until(&End::of(group));
+    output.read_until(&ExitWatch::new(group));
     let kill_after = Duration::from_millis(start.setup.kill_after_ms.unwrap_or_default());
-    let left = end_leftovers(fence, kill_after, &mut output, table);
-    account.exited();
+    let left = terminate_leftovers(fence, kill_after, &mut output, table);
+    account.on_exited();
     let reaped = table.lock().reap(fence, group);
     drain(fence, group, &mut output, table, &left);
     let verdict = match reaped {
         Ok(reaped) => {
-            account.reaped(&reaped);
-            account.explain(verdict_of(reaped.status, &start.setup), reaped.status.signal())
+            account.on_reaped(&reaped);
+            account.explain_failure(verdict_of(reaped.status, &start.setup), reaped.status.signal())
         }
         Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
     };
     let signal = verdict.completed.then(|| background_signal(fence, table, channels)).flatten();
     let verdict = match signal {
-        Some(signal) => Verdict::failed(format!("{} in the background", killed_by(signal))),
+        Some(signal) => Verdict::failed(format!("{} in the background", describe_signal(signal))),
         None => verdict,
     };
-    let has_completed = verdict.completed && table.lock().taken(fence).is_none();
+    let has_completed = verdict.completed && table.lock().kill_reason(fence).is_none();
     account.usage.output_bytes = output.file.finish(has_completed);
     if account.usage.output_bytes.is_some_and(|bytes| bytes > 0) {
-        channels.announce(Measurement::FileCreated);
+        channels.queue_measurement(Measurement::FileCreated);
     }
-    let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
-    let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.fitted(limit);
-    if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {
+    let Excerpted { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
+    let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.truncated_to(limit);
+    if was_asked_to_end(&verdict) && table.lock().kill_reason(fence).is_none() {
         channels.notifier.await_signal();
     }
     add_leftovers(&left, fence, verdict)
@@ -164,7 +169,7 @@ fn background_signal(fence: Fence, table: &Shared, channels: &OutputChannels) ->
 }
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.
-fn add_leftovers(left: &Ended, fence: Fence, mut verdict: Verdict) -> Verdict {
+fn add_leftovers(left: &KilledProcesses, fence: Fence, mut verdict: Verdict) -> Verdict {
     if left.is_empty() {
         return verdict;
     }
@@ -174,13 +179,19 @@ fn add_leftovers(left: &Ended, fence: Fence, mut verdict: Verdict) -> Verdict {
         Some(error) => format!("{error}; {what}"),
         None => what,
     };
-    verdict.error = Some(cut_text(&text, ERROR_BYTES_MAX).into());
+    verdict.error = Some(truncate(&text, ERROR_BYTES_MAX).into());
     verdict
 }
 
-/// Reads the remaining output and kills remaining processes, for at most [`DRAIN`].
-fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left: &Ended) {
-    let end = Moment::now().after(DRAIN);
+/// Reads the remaining output and kills remaining processes, for at most [`DRAIN_TIMEOUT`].
+fn drain(
+    fence: Fence,
+    group: Pid,
+    output: &mut Output<'_>,
+    table: &Shared,
+    left: &KilledProcesses,
+) {
+    let end = Moment::now().after(DRAIN_TIMEOUT);
     // Usually no process is left. Reading the pipe to its end first then avoids a process scan.
     // Always read once, so that a delayed guard does not lose the last output.
     output.read();
@@ -189,9 +200,9 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
     }
     // A command that is being started holds a copy of every descriptor for a moment.
     if left.is_empty() && output.pipes.are_open() {
-        output.step(None, Some(DRAIN_STEP));
+        output.step(None, Some(DRAIN_SCAN_INTERVAL));
     }
-    let mut orphans = if left.is_empty() { 0 } else { table.sweep(OrphanFilter::Of(fence)) };
+    let mut orphans = if left.is_empty() { 0 } else { table.kill_orphans(OrphanFilter::Of(fence)) };
     loop {
         // The group id may have been reused by now, but a probe is harmless.
         let group_lives = test_kill_process_group(group).is_ok();
@@ -202,11 +213,11 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
             log::debug!("fence {fence}: {orphans} orphans, group alive: {group_lives}");
             return;
         }
-        orphans = table.sweep(OrphanFilter::Of(fence));
+        orphans = table.kill_orphans(OrphanFilter::Of(fence));
         if output.pipes.are_open() {
-            output.step(None, Some(DRAIN_STEP));
+            output.step(None, Some(DRAIN_SCAN_INTERVAL));
         } else if orphans > 0 {
-            std::thread::sleep(DRAIN_STEP);
+            std::thread::sleep(DRAIN_SCAN_INTERVAL);
         }
     }
 }
@@ -216,7 +227,7 @@ fn verdict_of(status: ExitStatus, setup: &Setup) -> Verdict {
     let exit_code = status.code();
     let error = match (exit_code, status.signal()) {
         (Some(code), _) => exit_error(code, setup),
-        (None, Some(signal)) => Some(killed_by(signal)),
+        (None, Some(signal)) => Some(describe_signal(signal)),
         (None, None) => Some(format!("exited with an unknown status: {status}")),
     };
     Verdict {
@@ -229,7 +240,7 @@ fn verdict_of(status: ExitStatus, setup: &Setup) -> Verdict {
     }
 }
 
-fn killed_by(signal: i32) -> String {
+fn describe_signal(signal: i32) -> String {
     match signal_name(signal) {
         Some(name) => format!("{KILLED_BY}{signal} ({name})"),
         None => format!("{KILLED_BY}{signal}"),
@@ -267,7 +278,7 @@ mod tests {
 
     #[test]
     fn signals_are_named_where_known() {
-        assert_eq!(killed_by(9), "killed by signal 9 (SIGKILL)");
-        assert_eq!(killed_by(40), "killed by signal 40");
+        assert_eq!(describe_signal(9), "killed by signal 9 (SIGKILL)");
+        assert_eq!(describe_signal(40), "killed by signal 40");
     }
 }

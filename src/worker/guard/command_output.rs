@@ -21,7 +21,7 @@ use crate::worker::proc;
 pub(super) const EVENTS_MAX: usize = 256;
 
 /// Polling interval for a process's exit when no pidfd is available.
-const END_STEP: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The channels that carry a command's output and events to the node.
 pub(in crate::worker) struct OutputChannels {
@@ -33,14 +33,14 @@ pub(in crate::worker) struct OutputChannels {
 
 impl OutputChannels {
     /// Sends an event, or drops it if the queue is full.
-    fn offer(&self, event: &Event) {
-        if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
+    fn try_send(&self, event: &Event) {
+        if !self.events.try_send(event, EVENTS_MAX).unwrap_or(false) {
             log::debug!("dropping an output response: the pipe to the node is full");
         }
     }
 
     /// Queues a measurement, which is written with the next event or within a tick.
-    pub(super) fn announce(&self, measurement: Measurement) {
+    pub(super) fn queue_measurement(&self, measurement: Measurement) {
         if self.events.defer(&measurement, EVENTS_MAX).is_err() {
             log::debug!("the pipe to the node is closed");
         }
@@ -56,18 +56,18 @@ impl OutputChannels {
 }
 
 /// A pollable handle that reports a process's exit. No other thread may reap the process.
-pub(in crate::worker) struct End {
+pub(in crate::worker) struct ExitWatch {
     process: Pid,
     /// The pidfd. Without a pidfd, the guard polls the process instead.
     descriptor: Option<OwnedFd>,
 }
 
-impl End {
-    pub(in crate::worker) fn of(process: Pid) -> Self {
+impl ExitWatch {
+    pub(in crate::worker) fn new(process: Pid) -> Self {
         Self { process, descriptor: pidfd_open(process, PidfdFlags::empty()).ok() }
     }
 
-    fn is_reached(&self) -> bool {
+    fn has_exited(&self) -> bool {
         proc::has_exited(self.process)
     }
 }
@@ -81,7 +81,7 @@ pub(in crate::worker) struct Output<'a> {
 
 impl Output<'_> {
     /// Reads until a process exits, whether or not the pipe is closed.
-    pub(super) fn read_until(&mut self, end: &End) {
+    pub(super) fn read_until(&mut self, end: &ExitWatch) {
         while !self.step(Some(end), None) {}
     }
 
@@ -89,12 +89,12 @@ impl Output<'_> {
     /// exited.
     pub(in crate::worker) fn step(
         &mut self,
-        end: Option<&End>,
+        end: Option<&ExitWatch>,
         patience: Option<Duration>,
     ) -> bool {
         let descriptor = end.and_then(|end| end.descriptor.as_ref());
         let unwatched = end.filter(|end| end.descriptor.is_none());
-        let limits = [patience, unwatched.map(|_| END_STEP), self.file.time_to_flush()];
+        let limits = [patience, unwatched.map(|_| EXIT_POLL_INTERVAL), self.file.time_to_flush()];
         let patience = limits.into_iter().flatten().min();
         let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
         let mut fds: Vec<_> =
@@ -106,8 +106,8 @@ impl Output<'_> {
             // The host is probably out of memory. Do not kill the command for that.
             Err(error) => {
                 log::debug!("cannot poll a command: {error}");
-                std::thread::sleep(END_STEP);
-                return end.is_none_or(End::is_reached);
+                std::thread::sleep(EXIT_POLL_INTERVAL);
+                return end.is_none_or(ExitWatch::has_exited);
             }
         }
         let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
@@ -117,9 +117,9 @@ impl Output<'_> {
             self.read();
         }
         if !ended && self.file.time_to_flush() == Some(Duration::ZERO) && self.file.flush() {
-            self.channels.announce(Measurement::FileCreated);
+            self.channels.queue_measurement(Measurement::FileCreated);
         }
-        ended || unwatched.is_some_and(End::is_reached)
+        ended || unwatched.is_some_and(ExitWatch::has_exited)
     }
 
     /// Returns whether a pipe is readable or closed.
@@ -137,10 +137,10 @@ impl Output<'_> {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
             if self.file.push(stream, bytes) {
-                self.channels.announce(Measurement::FileCreated);
+                self.channels.queue_measurement(Measurement::FileCreated);
             }
             // Never block the command. If a response is dropped, the node retries.
-            self.channels.sink.push(bytes).iter().for_each(|seen| self.channels.offer(seen));
+            self.channels.sink.push(bytes).iter().for_each(|seen| self.channels.try_send(seen));
         });
     }
 }

@@ -124,10 +124,10 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// Builds a command's environment. Job settings override node options, which override defaults.
-    pub(in crate::worker) fn of(&self, start: &Start) -> Environment {
+    pub(in crate::worker) fn environment_for(&self, start: &Start) -> Environment {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
-        let mut found = if is_clean { self.clean() } else { Environment::inherited() };
+        let mut found = if is_clean { self.clean_environment() } else { Environment::inherited() };
         found.inherits_descriptors = self.user.is_none();
         if let Some(user) = self.user.as_ref().or_else(|| is_clean.then(|| &*OWN_USER)) {
             found.dir = user.home().into();
@@ -163,13 +163,13 @@ impl Surroundings {
         }
         let granted = start.variables.iter().filter(|(name, _)| is_grant(name));
         granted.for_each(|(name, value)| found.set(name, value));
-        identity(start).into_iter().for_each(|(name, value)| found.set(name, value));
+        identity_variables(start).into_iter().for_each(|(name, value)| found.set(name, value));
         start.group.iter().for_each(|group| found.set(ENV_GROUP, group.as_str()));
         env::var_os(ENV_GUARD).into_iter().for_each(|guard| found.set(ENV_GUARD, guard));
         found
     }
 
-    fn clean(&self) -> Environment {
+    fn clean_environment(&self) -> Environment {
         let mut path = OsString::from(self.defaults.command_path.as_deref().unwrap_or(PATH_CLEAN));
         // Let commands call `raftq progress` and `raftq submit`, wherever raftq is installed.
         if let Some(own) = OWN_FILE.as_deref().and_then(Path::parent)
@@ -196,7 +196,7 @@ pub(crate) fn inherited_marks(inherited: &BTreeMap<String, String>) -> Vec<(Stri
 }
 
 /// Returns the variables that identify the job and attempt.
-fn identity(start: &Start) -> [(&'static str, String); 4] {
+fn identity_variables(start: &Start) -> [(&'static str, String); 4] {
     [
         (ENV_JOB_ID, start.job.to_string()),
         (ENV_ATTEMPT, start.attempt.to_string()),

@@ -29,7 +29,7 @@ use crate::worker::guard::spawn::{
     ARGUMENT_PAGES_MAX, OOM_FILE, Plan, Spawned, Step, inherited_descriptors, signals_to_reset,
     spawn,
 };
-use crate::worker::guard::spawn_errors::{Place, explain};
+use crate::worker::guard::spawn_errors::{SearchContext, explain};
 use crate::worker::guard_protocol::Start;
 use crate::worker::huge_pages;
 use crate::worker::proc;
@@ -37,7 +37,7 @@ use crate::worker::user::User;
 
 /// What commands add to the worker's `oom_score_adj`, in thousandths of the host's memory. The OOM
 /// killer then chooses the worker only if its usage exceeds a command's by that much.
-const OOM_HANDICAP: i32 = 500;
+const OOM_SCORE_INCREASE: i32 = 500;
 const OOM_SCORE_MAX: i32 = 1000;
 
 /// Maximum length of a program name quoted in an error.
@@ -50,14 +50,14 @@ const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::worker) enum LaunchError {
     /// The command is at fault, and the attempt fails.
-    Impossible(String),
+    Command(String),
     /// This host cannot start the command now, but another host might be able to.
-    Unfit(String),
+    Host(String),
 }
 
 impl LaunchError {
     fn new(is_its_own: bool, text: String) -> Self {
-        if is_its_own { Self::Impossible(text) } else { Self::Unfit(text) }
+        if is_its_own { Self::Command(text) } else { Self::Host(text) }
     }
 }
 
@@ -77,10 +77,10 @@ impl Launcher {
     pub(super) fn new(surroundings: Surroundings) -> io::Result<Self> {
         let score = fs::read_to_string(OsStr::from_bytes(OOM_FILE.to_bytes())).unwrap_or_default();
         // Commands do not share the protection of a negative score.
-        let raise = |score: i32| (score.max(0) + OOM_HANDICAP).min(OOM_SCORE_MAX).to_string();
+        let raise = |score: i32| (score.max(0) + OOM_SCORE_INCREASE).min(OOM_SCORE_MAX).to_string();
         Ok(Self {
             surroundings,
-            guard: proc::own_number(),
+            guard: proc::own_guard_number(),
             inherited: inherited_descriptors()?,
             signals: signals_to_reset(),
             oom_score: score.trim().parse().ok().map(raise),
@@ -95,17 +95,18 @@ impl Launcher {
         table: &Shared,
         cgroup: Option<BorrowedFd<'_>>,
     ) -> Result<(Pid, Pipes), LaunchError> {
-        let not_started = || LaunchError::Impossible("not started".into());
-        if table.lock().taken(start.fence).is_some() {
+        let not_started = || LaunchError::Command("not started".into());
+        if table.lock().kill_reason(start.fence).is_some() {
             return Err(not_started());
         }
         let Some(program) = start.argv.first() else {
-            return Err(LaunchError::Impossible(format!("{CANNOT_START}an empty command")));
+            return Err(LaunchError::Command(format!("{CANNOT_START}an empty command")));
         };
-        let program = cut_text(program, PROGRAM_BYTES_QUOTED);
-        let found = self.surroundings.of(start);
+        let program = truncate(program, PROGRAM_BYTES_QUOTED);
+        let found = self.surroundings.environment_for(start);
         let cannot_start = |error: &io::Error| {
-            let reason = reason_in(error, &start.argv, &found, self.surroundings.user.is_some());
+            let reason =
+                describe_with_advice(error, &start.argv, &found, self.surroundings.user.is_some());
             format!("{CANNOT_START}'{program}': {reason}")
         };
         let (Spawned { pid, failure }, mut pipes) = match self.spawn(start, &found, table, cgroup) {
@@ -120,7 +121,7 @@ impl Launcher {
                 return Err(LaunchError::new(is_its_own, cannot_start(&error)));
             }
         };
-        table.lock().started(start.fence, pid);
+        table.lock().record_pid(start.fence, pid);
         let Some((step, errno)) = failure else { return Ok((pid, pipes)) };
         // The child is still exiting. Wait for it without the lock.
         proc::await_exit(pid);
@@ -129,8 +130,8 @@ impl Launcher {
         }
         let error = io::Error::from(errno);
         let mut text = if step == Step::Chdir {
-            let folder = folder_of(&found).display().to_string();
-            let folder = cut_text(&folder, PROGRAM_BYTES_QUOTED);
+            let folder = working_dir(&found).display().to_string();
+            let folder = truncate(&folder, PROGRAM_BYTES_QUOTED);
             format!(
                 "{CANNOT_START}'{program}{BAD_DIRECTORY}{folder}: {error}. The directory must \
                  exist on every node that may run the job"
@@ -139,11 +140,11 @@ impl Launcher {
             let [stdout, stderr] = output_paths(start).unwrap_or_default();
             let (name, path) =
                 if step == Step::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
-            let path = folder_of(&found).join(path.unwrap_or_default()).display().to_string();
+            let path = working_dir(&found).join(path.unwrap_or_default()).display().to_string();
             format!(
                 "{CANNOT_START}'{program}{BAD_OUTPUT_FILE}{name} to {}: {error}. The command's \
                  user must be able to create the file on every node that may run the job",
-                cut_text(&path, PROGRAM_BYTES_QUOTED)
+                truncate(&path, PROGRAM_BYTES_QUOTED)
             )
         } else if step == Step::SwitchUser {
             format!("{CANNOT_SWITCH_USER}: {error}. Check the node's privileges")
@@ -180,7 +181,7 @@ impl Launcher {
         let notices = [(Stream::Stdout, &stdout_path), (Stream::Stderr, &stderr_path)];
         let notices = notices.map(|(stream, path)| {
             let path = path.as_deref().filter(|_| start.variables.contains_key(RESUMES))?;
-            Some(emptied_files::notice(stream, cut_text(path, PROGRAM_BYTES_QUOTED)))
+            Some(emptied_files::notice(stream, truncate(path, PROGRAM_BYTES_QUOTED)))
         });
         let [stdout_path, stderr_path] =
             [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
@@ -192,7 +193,7 @@ impl Launcher {
         // The write ends are dropped on return, so that the pipes can reach EOF.
         let (pipes, stdout, stderr) = Pipes::open()?;
         let stdin =
-            start.setup.stdin.as_deref().map_or_else(|| File::open("/dev/null"), in_memory)?;
+            start.setup.stdin.as_deref().map_or_else(|| File::open("/dev/null"), memory_file)?;
         let plan = Plan {
             argv: &argv,
             env: &env,
@@ -217,7 +218,7 @@ impl Launcher {
 /// Returns the files for the attempt's stdout and stderr.
 fn output_paths(start: &Start) -> io::Result<[Option<String>; 2]> {
     let fill = |path: Option<&str>| {
-        let filled = path.map(|path| output_path::fill(path, start.job, start.attempt));
+        let filled = path.map(|path| output_path::expand(path, start.job, start.attempt));
         filled.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))
     };
     Ok([fill(start.setup.stdout_path.as_deref())?, fill(start.setup.stderr_path.as_deref())?])
@@ -236,7 +237,7 @@ fn open_files_limit(files: u64) -> (Resource, Rlimit) {
 }
 
 /// Creates an in-memory file for a command's stdin. Unlike a pipe, the file needs no writer.
-fn in_memory(bytes: &[u8]) -> io::Result<File> {
+fn memory_file(bytes: &[u8]) -> io::Result<File> {
     let mut file = File::from(memfd_create("raftq-stdin", MemfdFlags::CLOEXEC)?);
     file.write_all(bytes)?;
     file.rewind()?;
@@ -251,25 +252,26 @@ fn is_transient(number: i32) -> bool {
 }
 
 /// Describes a launch error, with advice if the cause can be found.
-fn reason_in(
+fn describe_with_advice(
     error: &io::Error,
     argv: &[String],
     found: &Environment,
     runs_as_other_user: bool,
 ) -> String {
-    let place = Place { folder: &folder_of(found), path: found.path(), runs_as_other_user };
+    let place =
+        SearchContext { folder: &working_dir(found), path: found.path(), runs_as_other_user };
     match explain(error, argv, place) {
         Some(why) => format!("{error}: {why}"),
-        None => reason(error, argv),
+        None => describe_error(error, argv),
     }
 }
 
-fn folder_of(found: &Environment) -> PathBuf {
+fn working_dir(found: &Environment) -> PathBuf {
     absolute(&found.dir).or_else(|_empty| env::current_dir()).unwrap_or_default()
 }
 
 /// Describes a launch error. If the arguments are too large, describes the exceeded limit.
-fn reason(error: &io::Error, argv: &[String]) -> String {
+fn describe_error(error: &io::Error, argv: &[String]) -> String {
     if error.kind() != io::ErrorKind::ArgumentListTooLong {
         return error.to_string();
     }
@@ -292,7 +294,7 @@ fn reason(error: &io::Error, argv: &[String]) -> String {
 }
 
 /// Truncates text at a character boundary.
-pub(super) fn cut_text(text: &str, bytes_max: usize) -> &str {
+pub(super) fn truncate(text: &str, bytes_max: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes_max)).unwrap_or(text)
 }
 
@@ -302,7 +304,7 @@ mod tests {
 
     #[test]
     fn text_is_cut_between_characters() {
-        assert_eq!(cut_text("aé", 2), "a");
-        assert_eq!(cut_text("aé", 3), "aé");
+        assert_eq!(truncate("aé", 2), "a");
+        assert_eq!(truncate("aé", 3), "aé");
     }
 }

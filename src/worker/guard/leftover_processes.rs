@@ -8,8 +8,8 @@ use rustix::process::Pid;
 use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::command_output::{End, Output};
-use crate::worker::guard::process_table::{Shared, Urgency};
+use crate::worker::guard::command_output::{ExitWatch, Output};
+use crate::worker::guard::process_table::{Shared, TerminationStage};
 use crate::worker::{proc, steps};
 
 /// Leftover processes get `SIGTERM` this long after their command exits. For example, bash exits
@@ -32,11 +32,11 @@ const NAMED_MAX: usize = 8;
 
 /// Maps the pid of each killed leftover process to its name.
 #[derive(Debug, Default)]
-pub(in crate::worker) struct Ended(BTreeMap<i32, String>);
+pub(in crate::worker) struct KilledProcesses(BTreeMap<i32, String>);
 
-impl Ended {
+impl KilledProcesses {
     /// Collects the live processes in `left`. A newly forked process still has its parent's name.
-    fn living(left: &[Pid]) -> Self {
+    fn from_live(left: &[Pid]) -> Self {
         let lives = |pid: &&Pid| proc::stat(**pid).is_some_and(|stat| !stat.zombie);
         Self(
             left.iter()
@@ -85,47 +85,47 @@ impl Stopwatch {
 /// Collects output from a command's leftover processes until they exit or have to be killed. The
 /// command's first process must have exited without being reaped yet. Returns the processes that
 /// had to be stopped. A running step gets `kill_after`, if that is longer than [`LINGER`].
-pub(super) fn end_leftovers(
+pub(super) fn terminate_leftovers(
     fence: Fence,
     kill_after: Duration,
     output: &mut Output<'_>,
     table: &Shared,
-) -> Ended {
-    let (mut ended, mut asked) = (Ended::default(), BTreeSet::new());
+) -> KilledProcesses {
+    let (mut ended, mut asked) = (KilledProcesses::default(), BTreeSet::new());
     let mut stopwatch = Stopwatch::start(Moment::now());
     loop {
         let left = table.leftover_roots(fence);
         let Some(first) = left.first().copied() else { return ended };
-        let mut living = Ended::living(&left);
+        let mut living = KilledProcesses::from_live(&left);
         let mut next_check_at = Moment::now().after(POLL_INTERVAL);
-        let urgency = table.lock().urgency(fence);
-        if urgency != Urgency::None {
+        let urgency = table.lock().termination_stage(fence);
+        if urgency != TerminationStage::NotSignalled {
             let is_new = |pid: &Pid| asked.insert(pid.as_raw_pid());
             let new: Vec<Pid> = left.iter().copied().filter(is_new).collect();
             table.terminate_each(fence, &new);
         }
-        let first = End::of(first);
-        while urgency != Urgency::Killed
+        let first = ExitWatch::new(first);
+        while urgency != TerminationStage::Killed
             && !output.step(Some(&first), Some(POLL_INTERVAL))
-            && table.lock().urgency(fence) == urgency
+            && table.lock().termination_stage(fence) == urgency
         {
             let now = Moment::now();
-            if urgency == Urgency::None && next_check_at <= now {
-                living = Ended::living(&left);
+            if urgency == TerminationStage::NotSignalled && next_check_at <= now {
+                living = KilledProcesses::from_live(&left);
                 next_check_at = now.after(POLL_INTERVAL);
             }
             let elapsed = stopwatch.read(now);
             let awaits_step =
                 || elapsed < kill_after && steps::is_running(&table.leftover_roots(fence));
-            if urgency == Urgency::None && LINGER <= elapsed && !awaits_step() {
-                table.lock().ask(fence, now.after(LINGER_GRACE));
+            if urgency == TerminationStage::NotSignalled && LINGER <= elapsed && !awaits_step() {
+                table.lock().terminate(fence, now.after(LINGER_GRACE));
             }
         }
         // These processes were alive just before the signal, and may have exited since.
-        if table.lock().urgency(fence) != Urgency::None {
+        if table.lock().termination_stage(fence) != TerminationStage::NotSignalled {
             ended.0.extend(living.0);
         }
-        if urgency == Urgency::Killed {
+        if urgency == TerminationStage::Killed {
             return ended;
         }
     }
@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn long_process_list_is_truncated() {
-        let ended = |count| Ended((1..=count).map(|pid| (pid, "tee".into())).collect_map());
+        let ended =
+            |count| KilledProcesses((1..=count).map(|pid| (pid, "tee".into())).collect_map());
         assert_eq!(ended(1).describe(), "ended 1 process that it left behind: tee (1)");
         let many = ended(10).describe();
         assert!(

@@ -76,14 +76,14 @@ const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
 /// Interval between clock checks while commands are running. The timeout of `poll` does not advance
 /// while the host is suspended. After a resume, commands can outlive their lease by up to this
 /// interval.
-const TICK_RUNNING: Duration = Duration::from_millis(250);
+const RUNNING_TICK: Duration = Duration::from_millis(250);
 
 /// How long an exiting guard waits for killed processes. A process that is stuck in disk I/O is
 /// left behind.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between orphan scans during that wait.
-const END_STEP: Duration = Duration::from_millis(5);
+const EXIT_SCAN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Timeout for writing the last events.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -100,7 +100,7 @@ const READ_BYTES: usize = 64 << 10;
 /// This implements a hidden subcommand that only a node runs. It logs to the node's stderr.
 #[must_use]
 pub fn guard_main(surroundings: Surroundings) -> i32 {
-    match guard(surroundings) {
+    match run_guard(surroundings) {
         Ok(()) => 0,
         Err(error) => {
             log::error!("the guard is exiting: {error}");
@@ -109,7 +109,7 @@ pub fn guard_main(surroundings: Surroundings) -> i32 {
     }
 }
 
-fn guard(mut surroundings: Surroundings) -> io::Result<()> {
+fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
     // The guard may have been started under another name, which `pkill raftq` would not match.
     if let Err(error) = set_name(NAME) {
         log::debug!("cannot set the guard's process name: {error}");
@@ -139,7 +139,7 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
         launcher,
     };
     let outcome = guard.serve(orders);
-    guard.end();
+    guard.shut_down();
     guard.accounting.output.dir().inspect(|dir| dir.remove_if_temporary());
     if !guard.events.drain(FLUSH_TIMEOUT) {
         log::warn!("the node did not read the last events of its guard");
@@ -227,7 +227,7 @@ impl Guard {
                         continue;
                     }
                     AnyOrder::Prolong(prolong) => {
-                        self.table.lock().prolong(prolong.fence, Some(prolong.lease_ms));
+                        self.table.lock().extend_lease(prolong.fence, Some(prolong.lease_ms));
                         continue;
                     }
                 };
@@ -235,9 +235,9 @@ impl Guard {
                     Order::Start(start) => self.start(start)?,
                     Order::Kill { fence, grace } => self.kills.push_back((fence, grace)),
                     Order::KillAll => {
-                        self.table.take_unleased(KillReason::Ordered);
+                        self.table.kill_unleased(KillReason::Ordered);
                     }
-                    Order::Lease { until } => self.renew(until),
+                    Order::Lease { until } => self.renew_lease(until),
                     Order::Look(look) => self.serve_read(look),
                     Order::Stop => return Ok(()),
                 }
@@ -248,7 +248,7 @@ impl Guard {
     fn execute_kills(&mut self) {
         let count = self.kills.len().min(KILLS_PER_TURN_MAX);
         for (fence, grace) in self.kills.drain(..count) {
-            self.table.lock().take(fence, Moment::now().after(grace));
+            self.table.lock().stop(fence, Moment::now().after(grace));
         }
     }
 
@@ -260,9 +260,9 @@ impl Guard {
             self.table.lock().guard_signalled(earliest);
             self.forget_signal_at = Some(Moment::now().after(SIGNAL_RECENT));
         }
-        if self.is_signalled && self.offer(&Event::Signalled, EVENTS_MAX) {
+        if self.is_signalled && self.try_send(&Event::Signalled, EVENTS_MAX) {
             self.is_signalled = false;
-            self.notifier.signal_reported(Moment::now());
+            self.notifier.mark_signal_reported(Moment::now());
         }
     }
 
@@ -271,7 +271,7 @@ impl Guard {
     fn handle_timers(&mut self, now: Moment) -> Option<Moment> {
         if self.lease.is_some_and(|until| until <= now) {
             self.lease = None;
-            let count = self.table.take_unleased(KillReason::LeaseLost);
+            let count = self.table.kill_unleased(KillReason::LeaseLost);
             if count > 0 {
                 log::warn!("the node's lease has expired: killed {count} commands");
             }
@@ -279,12 +279,12 @@ impl Guard {
         let stop_at = self.table.expire_leases(self.lease_end, now);
         if self.forget_signal_at.take_if(|at| *at <= now).is_some() {
             // The sweep finds the orphans that the signal has killed.
-            self.table.sweep(OrphanFilter::Ownerless);
+            self.table.kill_orphans(OrphanFilter::Ownerless);
             self.table.lock().forget_guard_signal();
         }
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
-            self.table.sweep(OrphanFilter::Ownerless);
+            self.table.kill_orphans(OrphanFilter::Ownerless);
             self.outputs.sweep(now);
             let has_commands = !self.table.lock().is_empty();
             let is_busy = has_commands || !self.outputs.is_empty() || proc::has_children();
@@ -293,21 +293,21 @@ impl Guard {
         // A signal that has not been reported needs a retry.
         let tick_at = self.tick_at.or(self.is_signalled.then(|| now.after(TICK)))?;
         let mut table = self.table.lock();
-        table.time_out(now, now.after(TIMEOUT_GRACE));
+        table.stop_timed_out(now, now.after(TIMEOUT_GRACE));
         let kill_at = table.kill_due(now);
-        let check_at = (!table.is_empty()).then(|| now.after(TICK_RUNNING));
+        let check_at = (!table.is_empty()).then(|| now.after(RUNNING_TICK));
         let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at, self.forget_signal_at];
         times.into_iter().flatten().min()
     }
 
     /// Extends and acknowledges the lease. The acknowledgement shows that the guard is alive. The
     /// acknowledgement may be dropped if the node is not reading.
-    fn renew(&mut self, until: Moment) {
+    fn renew_lease(&mut self, until: Moment) {
         self.lease_end = self.lease_end.max(until);
         if until > Moment::now() && self.lease.is_none_or(|lease| lease < until) {
             self.lease = Some(until);
         }
-        self.offer(&Event::Leased { until }, EVENTS_MAX);
+        self.try_send(&Event::Leased { until }, EVENTS_MAX);
     }
 
     /// Responds to an output read, now or when output arrives. If the node reads too slowly, the
@@ -315,14 +315,14 @@ impl Guard {
     fn serve_read(&self, look: Look) {
         if let Some(seen) = self.outputs.serve_read(look, Moment::now()) {
             // Reserve half of the queue for command and lease events.
-            self.offer(&seen, EVENTS_MAX / 2);
+            self.try_send(&seen, EVENTS_MAX / 2);
         }
     }
 
     /// Sends an event to the node. Returns `false` if `queued_max` events are queued already. A
     /// broken pipe is ignored, because the loop detects the node's exit on the order pipe.
-    fn offer(&self, event: &Event, queued_max: usize) -> bool {
-        self.events.offer(event, queued_max).unwrap_or(true)
+    fn try_send(&self, event: &Event, queued_max: usize) -> bool {
+        self.events.try_send(event, queued_max).unwrap_or(true)
     }
 
     fn start(&mut self, start: Start) -> io::Result<()> {
@@ -339,7 +339,7 @@ impl Guard {
                 return Ok(());
             }
             table.set_kill_after(fence, start.setup.kill_after_ms);
-            table.prolong(fence, start.lease_ms);
+            table.extend_lease(fence, start.lease_ms);
         }
         self.tick_at.get_or_insert_with(|| Moment::now().after(TICK));
         let (table, events, notifier) =
@@ -351,11 +351,11 @@ impl Guard {
             let channels = OutputChannels { sink, outputs, events, notifier };
             command::run(&start, &launcher, &table, &channels, accounting.open(&start));
         });
-        spawned.or_else(|error| self.no_thread(fence, &error))
+        spawned.or_else(|error| self.report_thread_failure(fence, &error))
     }
 
     /// Reports that a command's thread could not be started.
-    fn no_thread(&mut self, fence: Fence, error: &io::Error) -> io::Result<()> {
+    fn report_thread_failure(&mut self, fence: Fence, error: &io::Error) -> io::Result<()> {
         {
             let mut table = self.table.lock();
             table.close(fence);
@@ -365,19 +365,19 @@ impl Guard {
         let why = format!("{CANNOT_START}a thread for the command: {error}");
         // If the queue is full, exit, so that the node releases all jobs. Otherwise the node would
         // wait for this command forever.
-        let is_sent = self.offer(&Event::Unfit { fence, why }, EVENTS_MAX);
+        let is_sent = self.try_send(&Event::Unfit { fence, why }, EVENTS_MAX);
         if is_sent { Ok(()) } else { Err(io::Error::other("the node is not reading events")) }
     }
 
-    /// Kills all processes, and waits up to [`END_TIMEOUT`] for them to exit.
-    fn end(&mut self) {
-        let patience_ends = Moment::now().after(END_TIMEOUT);
+    /// Kills all processes, and waits up to [`EXIT_TIMEOUT`] for them to exit.
+    fn shut_down(&mut self) {
+        let patience_ends = Moment::now().after(EXIT_TIMEOUT);
         self.table.lock().is_closing = true;
         self.check_signals();
         self.notifier.signals_checked(Moment::NEVER);
         loop {
-            let commands = self.table.take_all(KillReason::Ordered);
-            let orphans = self.table.sweep(OrphanFilter::All);
+            let commands = self.table.kill_all(KillReason::Ordered);
+            let orphans = self.table.kill_orphans(OrphanFilter::All);
             if commands == 0 && orphans == 0 && self.table.lock().threads == 0 {
                 return;
             }
@@ -386,7 +386,7 @@ impl Guard {
                 return;
             }
             // The last command thread rings when it has finished.
-            let scan_at = Moment::now().after(END_STEP);
+            let scan_at = Moment::now().after(EXIT_SCAN_INTERVAL);
             if let Err(error) = await_readable([self.wakeup_receiver.as_fd()], Some(scan_at)) {
                 log::debug!("cannot wait for the last commands: {error}");
             }

@@ -35,17 +35,17 @@ const PENDING_READS_MAX: usize = 256;
 
 /// A shared count of the bytes reserved from `LIVE_OUTPUT_TOTAL_BYTES`.
 #[derive(Clone, Debug, Default)]
-struct Taken(Arc<AtomicUsize>);
+struct ReservedBytes(Arc<AtomicUsize>);
 
-impl Taken {
+impl ReservedBytes {
     /// Reserves bytes, unless the total would exceed the limit.
-    fn take(&self, bytes: usize) -> bool {
+    fn try_reserve(&self, bytes: usize) -> bool {
         let take =
             |taken: usize| taken.checked_add(bytes).filter(|sum| *sum <= LIVE_OUTPUT_TOTAL_BYTES);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -60,18 +60,18 @@ struct Ring {
     bytes_max: usize,
     /// Total number of bytes pushed.
     end: u64,
-    taken: Taken,
+    reserved: ReservedBytes,
 }
 
 impl Ring {
-    fn new(taken: Taken) -> Self {
-        Self { bytes: VecDeque::new(), bytes_max: OUTPUT_BYTES_MAX, end: 0, taken }
+    fn new(reserved: ReservedBytes) -> Self {
+        Self { bytes: VecDeque::new(), bytes_max: OUTPUT_BYTES_MAX, end: 0, reserved }
     }
 
     fn push(&mut self, bytes: &[u8]) {
         self.end += bytes.len() as u64;
         let wanted = (self.bytes.len() + bytes.len()).min(LIVE_OUTPUT_BYTES);
-        while self.bytes_max < wanted && self.taken.take(self.bytes_max) {
+        while self.bytes_max < wanted && self.reserved.try_reserve(self.bytes_max) {
             self.bytes_max *= 2;
         }
         let kept = bytes.get(bytes.len().saturating_sub(self.bytes_max)..).unwrap_or_default();
@@ -103,53 +103,53 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        self.taken.give_back(self.bytes_max - OUTPUT_BYTES_MAX);
+        self.reserved.release(self.bytes_max - OUTPUT_BYTES_MAX);
     }
 }
 
 /// One command's output and its waiting reads.
 #[derive(Debug)]
-struct Printed {
+struct CommandOutput {
     job: JobId,
     attempt: u32,
     ring: Ring,
     /// No more output follows.
-    over: bool,
+    has_ended: bool,
     /// Whether the output has ever been read.
-    was_seen: bool,
+    was_read: bool,
     pending_reads: VecDeque<Look>,
 }
 
-impl Printed {
-    fn piece(&self, from: u64) -> Piece {
+impl CommandOutput {
+    fn read_from(&self, from: u64) -> Piece {
         let (from, bytes) = self.ring.read(from, PIECE_BYTES_MAX);
-        let over = self.over && from + bytes.len() as u64 == self.ring.end;
+        let over = self.has_ended && from + bytes.len() as u64 == self.ring.end;
         Piece { attempt: self.attempt, from, bytes, over }
     }
 
-    fn seen(&self, look: &Look) -> Event {
-        Event::Seen { ticket: look.ticket, piece: Some(self.piece(look.from)) }
+    fn response_for(&self, look: &Look) -> Event {
+        Event::Seen { ticket: look.ticket, piece: Some(self.read_from(look.from)) }
     }
 
     /// Removes the reads that can be served now, and returns their responses.
-    fn answers(&mut self) -> Vec<Event> {
+    fn take_responses(&mut self) -> Vec<Event> {
         if self.pending_reads.is_empty() {
             return Vec::new();
         }
-        let (over, end) = (self.over, self.ring.end);
+        let (over, end) = (self.has_ended, self.ring.end);
         let (ready, waiting) =
             self.pending_reads.drain(..).partition(|look| over || look.from < end);
         self.pending_reads = waiting;
         let ready: VecDeque<Look> = ready;
-        ready.iter().map(|look| self.seen(look)).collect()
+        ready.iter().map(|look| self.response_for(look)).collect()
     }
 
     /// Serves or queues a read. Returns a response, if one is ready. The response is for this read
     /// or for an evicted older read.
     fn serve_read(&mut self, look: Look, now: Moment) -> Option<Event> {
-        self.was_seen = true;
-        if self.over || look.from < self.ring.end || look.until <= now {
-            return Some(self.seen(&look));
+        self.was_read = true;
+        if self.has_ended || look.from < self.ring.end || look.until <= now {
+            return Some(self.response_for(&look));
         }
         // Drop the reads whose deadline has passed.
         self.pending_reads.retain(|waiting| waiting.until > now);
@@ -159,17 +159,17 @@ impl Printed {
             self.pending_reads.pop_front()
         };
         self.pending_reads.push_back(look);
-        oldest.map(|oldest| self.seen(&oldest))
+        oldest.map(|oldest| self.response_for(&oldest))
     }
 }
 
 /// The handle through which a command's thread writes its output.
 #[derive(Clone, Debug)]
-pub(in crate::worker) struct Sink(Arc<Mutex<Printed>>);
+pub(in crate::worker) struct Sink(Arc<Mutex<CommandOutput>>);
 
 impl Sink {
     /// This lock is held only briefly, and never while blocking.
-    fn lock(&self) -> MutexGuard<'_, Printed> {
+    fn lock(&self) -> MutexGuard<'_, CommandOutput> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -177,33 +177,33 @@ impl Sink {
     pub(in crate::worker) fn push(&self, bytes: &[u8]) -> Vec<Event> {
         let mut printed = self.lock();
         printed.ring.push(bytes);
-        printed.answers()
+        printed.take_responses()
     }
 }
 
 /// The outputs of the commands of one guard.
 #[derive(Clone, Debug, Default)]
 pub(in crate::worker) struct Outputs {
-    kept: Arc<Mutex<Kept>>,
-    taken: Taken,
+    buffers: Arc<Mutex<Buffers>>,
+    reserved: ReservedBytes,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Buffers {
     by_fence: BTreeMap<Fence, Sink>,
     /// Finished commands that still have buffered output, in order of expiry.
     ended: VecDeque<(Moment, Fence)>,
 }
 
 impl Outputs {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Buffers> {
+        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(in crate::worker) fn open(&self, fence: Fence, job: JobId, attempt: u32) -> Sink {
-        let ring = Ring::new(self.taken.clone());
-        let (over, was_seen, pending_reads) = (false, false, VecDeque::new());
-        let printed = Printed { job, attempt, ring, over, was_seen, pending_reads };
+        let ring = Ring::new(self.reserved.clone());
+        let (has_ended, was_read, pending_reads) = (false, false, VecDeque::new());
+        let printed = CommandOutput { job, attempt, ring, has_ended, was_read, pending_reads };
         let sink = Sink(Arc::new(Mutex::new(printed)));
         self.lock().by_fence.insert(fence, sink.clone());
         sink
@@ -215,8 +215,8 @@ impl Outputs {
         let mut kept = self.lock();
         let Some(sink) = kept.by_fence.get(&fence).cloned() else { return Vec::new() };
         let mut printed = sink.lock();
-        printed.over = true;
-        if printed.was_seen {
+        printed.has_ended = true;
+        if printed.was_read {
             kept.ended.push_back((now.after(LINGER), fence));
             if kept.ended.len() > ENDED_MAX
                 && let Some((_, oldest)) = kept.ended.pop_front()
@@ -227,7 +227,7 @@ impl Outputs {
             kept.by_fence.remove(&fence);
         }
         drop(kept);
-        printed.answers()
+        printed.take_responses()
     }
 
     /// Serves a read, or queues it until there is output.
@@ -261,11 +261,11 @@ mod tests {
 
     const JOB: JobId = JobId([7; 16]);
 
-    fn look(ticket: u64, from: u64) -> Look {
+    fn read_request(ticket: u64, from: u64) -> Look {
         Look { ticket, fence: Fence(1), job: JOB, from, until: Moment(1000) }
     }
 
-    fn piece(event: Option<Event>) -> (u64, u64, Bytes, bool) {
+    fn unpack_piece(event: Option<Event>) -> (u64, u64, Bytes, bool) {
         match event {
             Some(Event::Seen { ticket, piece: Some(piece) }) => {
                 (ticket, piece.from, piece.bytes, piece.over)
@@ -275,7 +275,7 @@ mod tests {
     }
 
     fn ring(pushes: &[&[u8]]) -> Ring {
-        let mut ring = Ring::new(Taken::default());
+        let mut ring = Ring::new(ReservedBytes::default());
         pushes.iter().for_each(|bytes| ring.push(bytes));
         ring
     }
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn rings_share_a_total_and_give_it_back() {
-        let taken = Taken::default();
+        let taken = ReservedBytes::default();
         let full = LIVE_OUTPUT_TOTAL_BYTES / (LIVE_OUTPUT_BYTES - OUTPUT_BYTES_MAX);
         let bytes = vec![b'a'; LIVE_OUTPUT_BYTES];
         let mut rings: Vec<Ring> = Vec::new();
@@ -325,18 +325,24 @@ mod tests {
     fn read_waits_for_output_or_exit() {
         let outputs = Outputs::default();
         let sink = outputs.open(Fence(1), JOB, 2);
-        assert_eq!(outputs.serve_read(look(1, 0), Moment(0)), None);
-        assert_eq!(piece(sink.push(b"abc").pop()), (1, 0, Bytes::from_static(b"abc"), false));
+        assert_eq!(outputs.serve_read(read_request(1, 0), Moment(0)), None);
+        assert_eq!(
+            unpack_piece(sink.push(b"abc").pop()),
+            (1, 0, Bytes::from_static(b"abc"), false)
+        );
         assert!(sink.push(b"d").is_empty(), "nobody waits");
-        let seen = piece(outputs.serve_read(look(2, 1), Moment(0)));
+        let seen = unpack_piece(outputs.serve_read(read_request(2, 1), Moment(0)));
         assert_eq!(seen, (2, 1, Bytes::from_static(b"bcd"), false));
-        assert_eq!(outputs.serve_read(look(3, 4), Moment(0)), None);
-        assert_eq!(piece(outputs.close(Fence(1), Moment(0)).pop()), (3, 4, Bytes::new(), true));
-        let late = piece(outputs.serve_read(look(4, 2), Moment(0)));
+        assert_eq!(outputs.serve_read(read_request(3, 4), Moment(0)), None);
+        assert_eq!(
+            unpack_piece(outputs.close(Fence(1), Moment(0)).pop()),
+            (3, 4, Bytes::new(), true)
+        );
+        let late = unpack_piece(outputs.serve_read(read_request(4, 2), Moment(0)));
         assert_eq!(late, (4, 2, Bytes::from_static(b"cd"), true), "its end is kept for a while");
         outputs.sweep(Moment(0).after(LINGER));
         let gone = Event::Seen { ticket: 5, piece: None };
-        assert_eq!(outputs.serve_read(look(5, 2), Moment(0)), Some(gone));
+        assert_eq!(outputs.serve_read(read_request(5, 2), Moment(0)), Some(gone));
     }
 
     #[test]
@@ -344,10 +350,10 @@ mod tests {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1).push(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };
-        let other = Look { job: JobId([8; 16]), ..look(1, 0) };
+        let other = Look { job: JobId([8; 16]), ..read_request(1, 0) };
         assert_eq!(outputs.serve_read(other, Moment(0)), Some(unknown.clone()));
         assert!(outputs.close(Fence(1), Moment(0)).is_empty());
-        assert_eq!(outputs.serve_read(look(1, 0), Moment(0)), Some(unknown));
+        assert_eq!(outputs.serve_read(read_request(1, 0), Moment(0)), Some(unknown));
         assert!(outputs.lock().by_fence.is_empty());
     }
 
@@ -356,15 +362,18 @@ mod tests {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1);
         for ticket in 0..PENDING_READS_MAX as u64 {
-            assert_eq!(outputs.serve_read(look(ticket, 0), Moment(0)), None);
+            assert_eq!(outputs.serve_read(read_request(ticket, 0), Moment(0)), None);
         }
-        assert_eq!(piece(outputs.serve_read(look(999, 0), Moment(0))), (0, 0, Bytes::new(), false));
-        let late = Look { until: Moment(2000), ..look(1000, 0) };
+        assert_eq!(
+            unpack_piece(outputs.serve_read(read_request(999, 0), Moment(0))),
+            (0, 0, Bytes::new(), false)
+        );
+        let late = Look { until: Moment(2000), ..read_request(1000, 0) };
         assert_eq!(outputs.serve_read(late, Moment(1000)), None, "the others have given up");
         assert_eq!(outputs.close(Fence(1), Moment(0)).len(), 1);
         for fence in 2..100 {
             outputs.open(Fence(fence), JOB, 1);
-            outputs.serve_read(Look { fence: Fence(fence), ..look(1, 0) }, Moment(0));
+            outputs.serve_read(Look { fence: Fence(fence), ..read_request(1, 0) }, Moment(0));
             outputs.close(Fence(fence), Moment(0));
         }
         assert_eq!(outputs.lock().by_fence.len(), ENDED_MAX);

@@ -13,13 +13,13 @@ use crate::jobs::terminal::surviving;
 const HELD_FACTOR: usize = 4;
 
 /// A truncated stream uses a quarter of its space for the start, and the rest for the end.
-const HEAD_PART: usize = 4;
+const HEAD_DIVISOR: usize = 4;
 
 /// A quarter of the space is reserved for stderr when stdout has to be truncated anyway.
-const STDERR_PART: usize = 4;
+const STDERR_DIVISOR: usize = 4;
 
 /// Half is reserved after a failure, because stderr probably contains the reason.
-const STDERR_FAILED_PART: usize = 2;
+const STDERR_FAILED_DIVISOR: usize = 2;
 
 /// Maximum length of a truncation notice.
 const NOTICE_BYTES_MAX: usize = 64;
@@ -32,8 +32,8 @@ const CHAR_BYTES_MAX: usize = 4;
 pub(in crate::worker) struct Excerpt {
     /// How many bytes the job keeps.
     limit: usize,
-    stdout: Track,
-    stderr: Track,
+    stdout: StreamBuffer,
+    stderr: StreamBuffer,
     /// Counts switches between the streams. A turn is a run of writes to one stream.
     turn: u64,
     last: Option<Stream>,
@@ -41,7 +41,7 @@ pub(in crate::worker) struct Excerpt {
 
 /// The output for a verdict.
 #[derive(Debug)]
-pub(in crate::worker) struct Kept {
+pub(in crate::worker) struct Excerpted {
     /// At most the excerpt's limit.
     pub(in crate::worker) output: Bytes,
     pub(in crate::worker) layout: Layout,
@@ -51,7 +51,13 @@ pub(in crate::worker) struct Kept {
 
 impl Excerpt {
     pub(in crate::worker) fn new(limit: usize) -> Self {
-        Self { limit, stdout: Track::default(), stderr: Track::default(), turn: 0, last: None }
+        Self {
+            limit,
+            stdout: StreamBuffer::default(),
+            stderr: StreamBuffer::default(),
+            turn: 0,
+            last: None,
+        }
     }
 
     pub(in crate::worker) fn push(&mut self, stream: Stream, bytes: &[u8]) {
@@ -64,18 +70,18 @@ impl Excerpt {
 
     /// Divides the space between the streams. Stdout is the result of a completed command. It is
     /// therefore kept unchanged if it fits, however large stderr is.
-    pub(super) fn finish(self, completed: bool) -> Kept {
+    pub(super) fn finish(self, completed: bool) -> Excerpted {
         let Self { limit, mut stdout, mut stderr, .. } = self;
         let is_cut = stdout.printed + stderr.printed > limit as u64;
         if is_cut {
             let claim = match completed {
                 true if stdout.printed <= limit as u64 => 0,
-                true => limit / STDERR_PART,
-                false => limit / STDERR_FAILED_PART,
+                true => limit / STDERR_DIVISOR,
+                false => limit / STDERR_FAILED_DIVISOR,
             };
-            stderr.overwrite();
-            stdout.fit(limit - stderr.room_needed().min(claim));
-            stderr.fit(limit - stdout.room_needed());
+            stderr.apply_carriage_returns();
+            stdout.truncate_to(limit - stderr.bytes_needed().min(claim));
+            stderr.truncate_to(limit - stdout.bytes_needed());
         }
         let mut pieces = stdout.pieces(Stream::Stdout);
         pieces.extend(stderr.pieces(Stream::Stderr));
@@ -90,13 +96,13 @@ impl Excerpt {
             }
             spans.push((span, output.len() - start));
         }
-        Kept { output: output.into(), layout: Layout::new(spans), is_cut }
+        Excerpted { output: output.into(), layout: Layout::new(spans), is_cut }
     }
 }
 
 /// The retained part of one stream.
 #[derive(Debug, Default)]
-struct Track {
+struct StreamBuffer {
     bytes: Vec<u8>,
     /// The start offset of each turn in `bytes`, in ascending order. Never longer than `bytes`.
     turns: Vec<(usize, u64)>,
@@ -108,7 +114,7 @@ struct Track {
     is_binary: bool,
 }
 
-impl Track {
+impl StreamBuffer {
     fn push(&mut self, turn: u64, bytes: &[u8], limit: usize) {
         if !bytes.is_empty() && self.turns.last().is_none_or(|(_, last)| *last != turn) {
             self.turns.push((self.bytes.len(), turn));
@@ -117,20 +123,20 @@ impl Track {
         self.printed += bytes.len() as u64;
         self.is_binary = self.is_binary || bytes.contains(&0);
         if self.bytes.len() > HELD_FACTOR * limit {
-            self.overwrite();
+            self.apply_carriage_returns();
             if self.bytes.len() > HELD_FACTOR * limit / 2 {
-                let head = self.gap.unwrap_or(limit / HEAD_PART);
+                let head = self.gap.unwrap_or(limit / HEAD_DIVISOR);
                 self.drop_middle(head..self.bytes.len() - limit);
             }
         }
     }
 
-    fn room_needed(&self) -> usize {
+    fn bytes_needed(&self) -> usize {
         self.bytes.len() + self.gap.map_or(0, |_| NOTICE_BYTES_MAX)
     }
 
     /// Drops text overwritten by carriage returns. The part before a gap is already processed.
-    fn overwrite(&mut self) {
+    fn apply_carriage_returns(&mut self) {
         let from = self.gap.unwrap_or(0);
         let rest = self.bytes.get(from..).unwrap_or_default();
         if !self.is_binary && rest.contains(&b'\r') {
@@ -141,9 +147,9 @@ impl Track {
 
     /// Truncates to `room` bytes including the notice. If the notice does not fit, drops
     /// everything.
-    fn fit(&mut self, room: usize) {
+    fn truncate_to(&mut self, room: usize) {
         if self.printed > room as u64 {
-            self.overwrite();
+            self.apply_carriage_returns();
         }
         if self.gap.is_none() && self.bytes.len() <= room {
             return;
@@ -152,17 +158,18 @@ impl Track {
             self.gap = None;
             return self.retain(&[]);
         };
-        let head =
-            self.boundary((1..=self.gap.unwrap_or(room).min(room / HEAD_PART)).rev()).unwrap_or(0);
+        let head = self
+            .line_boundary((1..=self.gap.unwrap_or(room).min(room / HEAD_DIVISOR)).rev())
+            .unwrap_or(0);
         let len = self.bytes.len();
         // The first byte after a gap may not start a line.
         let earliest = len.saturating_sub(room - head).max(self.gap.unwrap_or(head) + 1);
-        self.drop_middle(head..self.boundary(earliest..len).unwrap_or(len));
+        self.drop_middle(head..self.line_boundary(earliest..len).unwrap_or(len));
     }
 
     /// Returns the first offset that starts a line. If no offset starts a line, returns the first
     /// character boundary. The last resort is the first offset.
-    fn boundary(&self, mut places: impl Iterator<Item = usize> + Clone) -> Option<usize> {
+    fn line_boundary(&self, mut places: impl Iterator<Item = usize> + Clone) -> Option<usize> {
         if self.is_binary {
             return places.next();
         }
@@ -181,7 +188,7 @@ impl Track {
     /// Keeps only these ranges, which are in ascending order.
     fn retain(&mut self, ranges: &[Range<usize>]) {
         let (mut bytes, mut turns) = (Vec::with_capacity(self.bytes.len()), Vec::new());
-        for (turn, part) in ranges.iter().flat_map(|range| self.by_turn(range.clone())) {
+        for (turn, part) in ranges.iter().flat_map(|range| self.split_by_turn(range.clone())) {
             if turns.last().is_none_or(|(_, last)| *last != turn) {
                 turns.push((bytes.len(), turn));
             }
@@ -191,7 +198,7 @@ impl Track {
     }
 
     /// Splits a range at turn boundaries.
-    fn by_turn(&self, mut range: Range<usize>) -> impl Iterator<Item = (u64, &[u8])> {
+    fn split_by_turn(&self, mut range: Range<usize>) -> impl Iterator<Item = (u64, &[u8])> {
         let first = self.turns.partition_point(|(at, _)| *at <= range.start).saturating_sub(1);
         let mut turns = self.turns.iter().skip(first).peekable();
         std::iter::from_fn(move || {
@@ -204,7 +211,7 @@ impl Track {
     /// Returns the retained spans. An empty span marks missing bytes.
     fn pieces(&self, stream: Stream) -> Vec<(u64, Span, &[u8])> {
         let printed =
-            |range| self.by_turn(range).map(|(turn, it)| (turn, Span::Printed(stream), it));
+            |range| self.split_by_turn(range).map(|(turn, it)| (turn, Span::Printed(stream), it));
         let gap = self.gap.unwrap_or(0);
         let mut pieces: Vec<_> = printed(0..gap).collect();
         if self.printed > self.bytes.len() as u64 {
@@ -230,7 +237,7 @@ mod tests {
     use crate::jobs::job::OUTPUT_BYTES_MAX;
     use Stream::{Stderr, Stdout};
 
-    fn kept(completed: bool, writes: &[(Stream, &[u8])]) -> Kept {
+    fn excerpt_of(completed: bool, writes: &[(Stream, &[u8])]) -> Excerpted {
         let mut excerpt = Excerpt::new(OUTPUT_BYTES_MAX);
         for (stream, bytes) in writes {
             for chunk in bytes.chunks(4096) {
@@ -248,7 +255,7 @@ mod tests {
         kept
     }
 
-    fn text(kept: &Kept, stream: Stream) -> String {
+    fn text(kept: &Excerpted, stream: Stream) -> String {
         String::from_utf8(kept.layout.only(stream, &kept.output).into()).unwrap()
     }
 
@@ -264,8 +271,10 @@ mod tests {
             OUTPUT_BYTES_MAX,
         ] {
             let result = &"a\r".repeat(len)[..len];
-            let kept =
-                kept(true, &[(Stderr, &noise), (Stdout, result.as_bytes()), (Stderr, &noise)]);
+            let kept = excerpt_of(
+                true,
+                &[(Stderr, &noise), (Stdout, result.as_bytes()), (Stderr, &noise)],
+            );
             assert_eq!(text(&kept, Stdout), result);
             assert!(kept.is_cut && kept.layout.has_gap(Stderr) && !kept.layout.has_gap(Stdout));
         }
@@ -273,16 +282,18 @@ mod tests {
 
     #[test]
     fn failure_keeps_its_message_behind_a_full_stdout() {
-        let kept = kept(false, &[(Stdout, &[b'a'; OUTPUT_BYTES_MAX]), (Stderr, b"no space\n")]);
+        let kept =
+            excerpt_of(false, &[(Stdout, &[b'a'; OUTPUT_BYTES_MAX]), (Stderr, b"no space\n")]);
         assert!(kept.output.ends_with(b"aaano space\n"));
     }
 
     #[test]
     fn overwritten_text_takes_no_room_but_binary_output_is_not_overwritten() {
         let bar = b"working\r".repeat(100_000);
-        let drawn = kept(true, &[(Stdout, b"first\r\n"), (Stdout, &bar), (Stdout, b"done\n")]);
+        let drawn =
+            excerpt_of(true, &[(Stdout, b"first\r\n"), (Stdout, &bar), (Stdout, b"done\n")]);
         assert_eq!((&drawn.output[..], drawn.is_cut), (&b"first\r\ndone\n"[..], true));
-        let binary = kept(true, &[(Stdout, b"\0"), (Stdout, &bar)]);
+        let binary = excerpt_of(true, &[(Stdout, b"\0"), (Stdout, &bar)]);
         assert_eq!(text(&binary, Stdout).len(), OUTPUT_BYTES_MAX - NOTICE_BYTES_MAX);
     }
 
@@ -290,7 +301,7 @@ mod tests {
     fn endless_line_is_cut_between_characters_and_the_gap_is_counted() {
         for lead in ["", "a", "ab"] {
             let line = format!("{lead}{}{lead}", "€".repeat(50_000));
-            let kept = kept(true, &[(Stdout, line.as_bytes())]);
+            let kept = excerpt_of(true, &[(Stdout, line.as_bytes())]);
             let missing = line.len() - text(&kept, Stdout).len();
             assert_eq!(
                 text(&kept, Stderr),
@@ -310,7 +321,7 @@ mod tests {
             let lines: Vec<_> = (0..count).map(line).collect();
             let writes: Vec<_> =
                 lines.iter().map(|(stream, it)| (*stream, it.as_bytes())).collect();
-            let kept = kept(false, &writes);
+            let kept = excerpt_of(false, &writes);
             let mut numbers: Vec<usize> = Vec::new();
             for (span, bytes) in kept.layout.split(&kept.output) {
                 let Span::Printed(stream) = span else { continue };
@@ -336,7 +347,7 @@ mod tests {
                 ([Stdout, Stderr][rng.usize(..2)], words[rng.usize(..7)].repeat(1 << rng.u32(..17)))
             };
             let writes: Vec<_> = (0..8).map(|_| write()).collect();
-            kept(
+            excerpt_of(
                 rng.bool(),
                 &writes.iter().map(|(stream, it)| (*stream, &it[..])).collect::<Vec<_>>(),
             );

@@ -16,7 +16,7 @@ pub(super) const FLAG: &str = "--command-env=";
 
 /// Adds all arguments except `--command-env` to the guard's command line. Returns the frame that
 /// the caller must send first, if any.
-pub(in crate::worker) fn withhold<'a>(
+pub(in crate::worker) fn extract_variables<'a>(
     arguments: &'a [String],
     guard: &mut Command,
 ) -> Option<Vec<&'a str>> {

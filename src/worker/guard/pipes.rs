@@ -54,8 +54,8 @@ impl Pipes {
         let (mut gathered, mut turns) = ([Vec::new(), Vec::new()], Vec::new());
         // The inotify event for a write arrives after the written bytes. After an empty read, the
         // recorded turns therefore match the collected bytes.
-        while self.gather(&mut gathered) {
-            turns.extend(self.turns.take());
+        while self.read_each(&mut gathered) {
+            turns.extend(self.turns.take_turns());
             let max =
                 if gathered.iter().any(Vec::is_empty) { READ_BYTES } else { GATHERED_BYTES_MAX };
             if gathered.iter().map(Vec::len).sum::<usize>() >= max {
@@ -68,7 +68,7 @@ impl Pipes {
     }
 
     /// Reads once from each pipe. Returns whether any bytes were read.
-    fn gather(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
+    fn read_each(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
         let mut is_reached = false;
         for (reader, bytes) in self.readers.iter_mut().zip(gathered) {
             let Some(pipe) = reader.as_ref() else { continue };

@@ -19,14 +19,14 @@ const LIMIT: &str = "Max file locks";
 /// The guard and command that a process descends from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::worker) struct Mark {
-    /// The number of the guard, see [`number`].
+    /// The number of the guard, see [`guard_number`].
     pub(in crate::worker) guard: u64,
     pub(in crate::worker) fence: Fence,
 }
 
 /// Derives a number from a guard's name. The number serves as a hard limit. It must therefore
 /// exceed every fence and differ from the value for unlimited.
-pub(in crate::worker) fn number(guard: &str) -> u64 {
+pub(in crate::worker) fn guard_number(guard: &str) -> u64 {
     (u64::from_str_radix(guard, 16).unwrap_or(0) | 1 << 63) & !1
 }
 
@@ -37,7 +37,7 @@ impl Mark {
     }
 
     /// Reads the mark of a process. Returns `None` if the process is unmarked or gone.
-    pub(in crate::worker) fn of(pid: Pid) -> Option<Self> {
+    pub(in crate::worker) fn read(pid: Pid) -> Option<Self> {
         parse(&fs::read(format!("/proc/{}/limits", pid.as_raw_pid())).ok()?)
     }
 }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn mark_is_read_among_the_other_limits() {
-        let guard = number("00000000000000ff");
+        let guard = guard_number("00000000000000ff");
         let text =
             format!("Max locked memory   7   8   bytes\nMax file locks   8193   {guard}   locks\n");
         assert_eq!(parse(text.as_bytes()), Some(Mark { guard, fence: Fence(8193) }));
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn number_of_any_guard_is_above_every_fence_and_a_limit() {
         for name in ["", "no number", "0000000000000000", "ffffffffffffffff"] {
-            assert!((1 << 63..u64::MAX).contains(&number(name)), "{name:?}");
+            assert!((1 << 63..u64::MAX).contains(&guard_number(name)), "{name:?}");
         }
-        assert_ne!(number("0000000000000002"), number("0000000000000004"));
+        assert_ne!(guard_number("0000000000000002"), guard_number("0000000000000004"));
     }
 }

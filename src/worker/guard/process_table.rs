@@ -33,11 +33,11 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Kills orphans. See [`ProcessTable::sweep`]. List the children before taking the lock.
+    /// Kills orphans. See [`ProcessTable::kill_orphans`]. List the children before taking the lock.
     /// Listing is slow with hundreds of commands, and the guard must stay responsive.
-    pub(super) fn sweep(&self, which: OrphanFilter) -> usize {
+    pub(super) fn kill_orphans(&self, which: OrphanFilter) -> usize {
         let children = proc::children();
-        self.lock().sweep(which, &children)
+        self.lock().kill_orphans(which, &children)
     }
 
     /// Returns the roots of a command's leftover process trees. The command's first process must
@@ -48,7 +48,7 @@ impl Shared {
         self.lock().leftover_roots(fence, &children)
     }
 
-    /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::ask`] has not reached.
+    /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::terminate`] has not reached.
     pub(super) fn terminate_each(&self, fence: Fence, left: &[Pid]) {
         if !left.is_empty() {
             self.lock().terminate_each(fence, left);
@@ -56,16 +56,16 @@ impl Shared {
     }
 
     /// Kills all commands and orphans immediately. Returns the number of commands.
-    pub(super) fn take_all(&self, why: KillReason) -> usize {
-        let count = self.take_each(why, |_| true, Command::kill);
-        self.sweep(OrphanFilter::All);
+    pub(super) fn kill_all(&self, why: KillReason) -> usize {
+        let count = self.stop_each(why, |_| true, Command::kill);
+        self.kill_orphans(OrphanFilter::All);
         count
     }
 
-    /// Like [`Shared::take_all`], but spares the leased commands and their orphans.
-    pub(super) fn take_unleased(&self, why: KillReason) -> usize {
-        let count = self.take_each(why, |command| command.overtime().is_none(), Command::kill);
-        self.sweep(OrphanFilter::Unleased);
+    /// Like [`Shared::kill_all`], but spares the leased commands and their orphans.
+    pub(super) fn kill_unleased(&self, why: KillReason) -> usize {
+        let count = self.stop_each(why, |command| command.overtime().is_none(), Command::kill);
+        self.kill_orphans(OrphanFilter::Unleased);
         count
     }
 
@@ -81,9 +81,9 @@ impl Shared {
             return Some(first);
         }
         let is_due = |command: &Command| stop_at(command).is_some_and(|at| at <= now);
-        let count = self.take_each(KillReason::LeaseLost, is_due, |command| {
+        let count = self.stop_each(KillReason::LeaseLost, is_due, |command| {
             command.has_expired = true;
-            command.ask(command.overtime().map_or(now, |it| lease_end.after(it.kill)));
+            command.terminate(command.overtime().map_or(now, |it| lease_end.after(it.kill)));
         });
         log::warn!("stopping {count} commands whose leases have expired");
         next()
@@ -94,15 +94,15 @@ impl Shared {
     /// A command without live processes has finished, so it keeps its verdict. It may have finished
     /// while the guard was stalled. Such commands are identified first, because after the kill all
     /// commands look the same.
-    fn take_each(
+    fn stop_each(
         &self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
         stop: impl Fn(&mut Command),
     ) -> usize {
-        let fences = self.lock().take_running(why, is_selected, &stop);
+        let fences = self.lock().stop_running(why, is_selected, &stop);
         let children = proc::children();
-        self.lock().take_lingering(why, &fences, &children, stop);
+        self.lock().stop_lingering(why, &fences, &children, stop);
         fences.len()
     }
 }
@@ -120,11 +120,11 @@ pub(in crate::worker) enum KillReason {
 
 /// The current stage of terminating a command's leftover processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::worker) enum Urgency {
+pub(in crate::worker) enum TerminationStage {
     /// Not signalled yet.
-    None,
+    NotSignalled,
     /// `SIGTERM` was sent.
-    Asked,
+    Terminated,
     /// `SIGKILL` was sent.
     Killed,
 }
@@ -132,7 +132,7 @@ pub(in crate::worker) enum Urgency {
 /// The active commands, each tracked from its start order until its verdict.
 ///
 /// - The guard signals a group only until the leader is reaped, so the group id cannot have been
-///   reused. The same rule applies to orphans. Only [`ProcessTable::sweep`] reaps them.
+///   reused. The same rule applies to orphans. Only [`ProcessTable::kill_orphans`] reaps them.
 /// - The guard reaps no orphan while a starting command's pid is unknown, because the command could
 ///   be mistaken for an orphan.
 #[derive(Debug, Default)]
@@ -150,16 +150,16 @@ struct Command {
     process: Process,
     /// The pid of a command that is still starting, once its process exists.
     slot: Arc<PidSlot>,
-    taken: Option<KillReason>,
+    kill_reason: Option<KillReason>,
     /// The leftover processes from the latest scan. Scans start after the first process exits.
-    left: Vec<Pid>,
+    leftovers: Vec<Pid>,
     orphan_signals: OrphanSignals,
     /// The guard has signalled the command. The signal does not necessarily affect the verdict. If
     /// `kill_at` is `None`, the signal was `SIGKILL`.
-    is_asked: bool,
+    is_signalled: bool,
     /// The groups and single processes that have received `SIGTERM`, besides the command's group.
     /// Many programs skip their cleanup after a second signal.
-    asked_ids: BTreeSet<i32>,
+    signalled_ids: BTreeSet<i32>,
     /// When to send `SIGKILL` after `SIGTERM`. The deadline can be set before the pid is known. The
     /// program may already be running by then, and must get the same grace period.
     kill_at: Option<Moment>,
@@ -215,55 +215,55 @@ pub(in crate::worker) enum OrphanFilter {
 
 impl Command {
     fn overtime(&self) -> Option<Overtime> {
-        Overtime::of(self.lease_ms, self.kill_after_ms)
+        Overtime::new(self.lease_ms, self.kill_after_ms)
     }
 
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
-    fn first(&self) -> Option<Pid> {
+    fn first_pid(&self) -> Option<Pid> {
         if self.process == Process::Starting { self.slot.get() } else { self.process.group() }
     }
 
     /// Records the pid, and sends the signal that was requested while the pid was unknown. The
     /// signal is `SIGTERM` during the grace period, and `SIGKILL` after it.
-    fn started(&mut self, pid: Pid) {
+    fn record_pid(&mut self, pid: Pid) {
         if self.process != Process::Starting {
             return;
         }
         self.process = Process::Running(pid);
-        if self.is_asked {
+        if self.is_signalled {
             signal_group(pid, if self.kill_at.is_some() { Signal::TERM } else { Signal::KILL });
         }
     }
 
     /// Signals a command that was told to stop while its thread is still waiting for the `exec`.
     fn interrupt_start(&mut self) {
-        if self.is_asked
+        if self.is_signalled
             && self.process == Process::Starting
             && let Some(pid) = self.slot.get()
         {
             // The child may not have created its group yet. The call fails after the child's
             // `exec`, but by then the group exists.
             let _exists = setpgid(Some(pid), Some(pid));
-            self.started(pid);
+            self.record_pid(pid);
         }
     }
 
-    fn take(&mut self, why: KillReason, kill_at: Moment) {
+    fn stop(&mut self, why: KillReason, kill_at: Moment) {
         let has_ended = matches!(self.process, Process::Ended(_) | Process::Reaped);
         // If the command has already exited, the timeout applies only to its leftover processes.
         if why != KillReason::TimedOut || !has_ended {
-            self.taken.get_or_insert(why);
+            self.kill_reason.get_or_insert(why);
         }
-        self.ask(kill_at);
+        self.terminate(kill_at);
     }
 
     /// Sends `SIGTERM` and schedules `SIGKILL`. A repeated call can only shorten the grace period.
-    fn ask(&mut self, kill_at: Moment) {
-        if self.is_asked {
+    fn terminate(&mut self, kill_at: Moment) {
+        if self.is_signalled {
             self.kill_at = self.kill_at.map(|before| before.min(kill_at));
             return;
         }
-        self.is_asked = true;
+        self.is_signalled = true;
         if self.process != Process::Reaped {
             self.kill_at = Some(kill_at);
         }
@@ -273,7 +273,7 @@ impl Command {
             let adopted = proc::adopted_and_own_children().into_iter();
             let adopted =
                 adopted.filter(|it| *it != group && proc::fence_of(*it) == Some(self.fence));
-            let descendants = proc::trees([group].into_iter().chain(adopted));
+            let descendants = proc::process_trees([group].into_iter().chain(adopted));
             signal_group(group, Signal::TERM);
             self.terminate_others(&descendants);
         }
@@ -285,8 +285,8 @@ impl Command {
         let own = self.process.group().map(Pid::as_raw_pid);
         let is_leader = |(pid, stat): &&(Pid, Stat)| stat.group == pid.as_raw_pid();
         for (pid, stat) in processes.iter().filter(is_leader).chain(processes) {
-            let is_reached = Some(stat.group) == own || self.asked_ids.contains(&stat.group);
-            if !is_reached && self.asked_ids.insert(pid.as_raw_pid()) {
+            let is_reached = Some(stat.group) == own || self.signalled_ids.contains(&stat.group);
+            if !is_reached && self.signalled_ids.insert(pid.as_raw_pid()) {
                 signal_orphan(*pid, *stat, Signal::TERM);
             }
         }
@@ -294,7 +294,7 @@ impl Command {
 
     /// Sends `SIGKILL`. A command that has not started yet is killed as soon as it starts.
     fn kill(&mut self) {
-        self.is_asked = true;
+        self.is_signalled = true;
         self.kill_at = None;
         if let Some(group) = self.process.group() {
             signal_group(group, Signal::KILL);
@@ -304,20 +304,24 @@ impl Command {
 }
 
 impl ProcessTable {
-    /// Adds a command that is about to start. If `taken` is set, the command must not run. Returns
-    /// `false` for a duplicate fence.
-    pub(in crate::worker) fn open(&mut self, fence: Fence, taken: Option<KillReason>) -> bool {
+    /// Adds a command that is about to start. If `kill_reason` is set, the command must not run.
+    /// Returns `false` for a duplicate fence.
+    pub(in crate::worker) fn open(
+        &mut self,
+        fence: Fence,
+        kill_reason: Option<KillReason>,
+    ) -> bool {
         if self.commands.contains_key(&fence) {
             return false;
         }
-        self.commands.insert(fence, Command { fence, taken, ..Command::default() });
+        self.commands.insert(fence, Command { fence, kill_reason, ..Command::default() });
         self.threads += 1;
         true
     }
 
     /// Returns why the guard killed a command, or `None` if the command was not killed.
-    pub(in crate::worker) fn taken(&self, fence: Fence) -> Option<KillReason> {
-        self.commands.get(&fence).and_then(|command| command.taken)
+    pub(in crate::worker) fn kill_reason(&self, fence: Fence) -> Option<KillReason> {
+        self.commands.get(&fence).and_then(|command| command.kill_reason)
     }
 
     pub(super) fn orphan_signals(&self, fence: Fence) -> Option<&OrphanSignals> {
@@ -338,19 +342,19 @@ impl ProcessTable {
 
     /// Returns the slot for a starting command's pid, or `None` if the command must not run.
     pub(super) fn pid_slot(&self, fence: Fence) -> Option<Arc<PidSlot>> {
-        let command = self.commands.get(&fence).filter(|command| command.taken.is_none())?;
+        let command = self.commands.get(&fence).filter(|command| command.kill_reason.is_none())?;
         Some(Arc::clone(&command.slot))
     }
 
     /// Records a command's pid. Signals the command now if a stop was requested during its start.
-    pub(in crate::worker) fn started(&mut self, fence: Fence, pid: Pid) {
+    pub(in crate::worker) fn record_pid(&mut self, fence: Fence, pid: Pid) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.started(pid);
+            command.record_pid(pid);
         }
     }
 
     /// Sets a running command's timeout.
-    pub(super) fn limit(&mut self, fence: Fence, times_out_at: Moment) {
+    pub(super) fn set_timeout(&mut self, fence: Fence, times_out_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
             command.times_out_at = Some(times_out_at);
         }
@@ -363,32 +367,32 @@ impl ProcessTable {
     }
 
     /// Lengthens a command's lease.
-    pub(super) fn prolong(&mut self, fence: Fence, lease_ms: Option<u64>) {
+    pub(super) fn extend_lease(&mut self, fence: Fence, lease_ms: Option<u64>) {
         if let Some(command) = self.commands.get_mut(&fence) {
             command.lease_ms = command.lease_ms.max(lease_ms);
         }
     }
 
-    pub(super) fn urgency(&self, fence: Fence) -> Urgency {
+    pub(super) fn termination_stage(&self, fence: Fence) -> TerminationStage {
         match self.commands.get(&fence) {
-            Some(Command { is_asked: false, .. }) => Urgency::None,
-            Some(Command { kill_at: Some(_), .. }) => Urgency::Asked,
-            Some(_) | None => Urgency::Killed,
+            Some(Command { is_signalled: false, .. }) => TerminationStage::NotSignalled,
+            Some(Command { kill_at: Some(_), .. }) => TerminationStage::Terminated,
+            Some(_) | None => TerminationStage::Killed,
         }
     }
 
-    /// Like [`ProcessTable::take`], but applies to leftover processes and does not affect the
+    /// Like [`ProcessTable::stop`], but applies to leftover processes and does not affect the
     /// verdict.
-    pub(in crate::worker) fn ask(&mut self, fence: Fence, kill_at: Moment) {
+    pub(in crate::worker) fn terminate(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.ask(kill_at);
+            command.terminate(kill_at);
         }
     }
 
     /// Stops a command gracefully: `SIGTERM` now, `SIGKILL` at `kill_at`.
-    pub(in crate::worker) fn take(&mut self, fence: Fence, kill_at: Moment) {
+    pub(in crate::worker) fn stop(&mut self, fence: Fence, kill_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.take(KillReason::Ordered, kill_at);
+            command.stop(KillReason::Ordered, kill_at);
         }
     }
 
@@ -398,19 +402,19 @@ impl ProcessTable {
     }
 
     /// Gracefully stops the commands that have timed out.
-    pub(super) fn time_out(&mut self, now: Moment, kill_at: Moment) {
+    pub(super) fn stop_timed_out(&mut self, now: Moment, kill_at: Moment) {
         for command in self.commands.values_mut() {
             if command.times_out_at.is_some_and(|at| at <= now) {
                 command.times_out_at = None;
                 let grace = command.kill_after_ms.map(Duration::from_millis);
                 let kill_at = grace.map_or(kill_at, |grace| now.after(grace));
-                command.take(KillReason::TimedOut, kill_at);
+                command.stop(KillReason::TimedOut, kill_at);
             }
         }
     }
 
     /// Stops the selected commands whose first process is alive. Returns all selected commands.
-    fn take_running(
+    fn stop_running(
         &mut self,
         why: KillReason,
         is_selected: impl Fn(&Command) -> bool,
@@ -420,7 +424,7 @@ impl ProcessTable {
         for (fence, command) in self.commands.iter_mut().filter(|(_, it)| is_selected(it)) {
             selected.insert(*fence);
             if !command.process.has_exited() {
-                command.taken.get_or_insert(why);
+                command.kill_reason.get_or_insert(why);
                 stop(command);
             }
         }
@@ -428,7 +432,7 @@ impl ProcessTable {
     }
 
     /// Stops the selected commands. Those with live leftover processes lose their verdicts.
-    fn take_lingering(
+    fn stop_lingering(
         &mut self,
         why: KillReason,
         selected: &BTreeSet<Fence>,
@@ -442,7 +446,7 @@ impl ProcessTable {
         for (fence, command) in self.commands.iter_mut().filter(|(it, _)| selected.contains(it)) {
             let group = command.process.group().map(Pid::as_raw_pid);
             if fences.contains(fence) || group.is_some_and(|it| groups.contains(&it)) {
-                command.taken.get_or_insert(why);
+                command.kill_reason.get_or_insert(why);
             }
             stop(command);
         }
@@ -488,7 +492,7 @@ impl ProcessTable {
     ///
     /// The sweep skips any pid in `children` that is no longer a child. Returns the number of live
     /// orphans. The next sweep finds the children of these orphans.
-    fn sweep(&mut self, which: OrphanFilter, children: &[Pid]) -> usize {
+    fn kill_orphans(&mut self, which: OrphanFilter, children: &[Pid]) -> usize {
         let starting = self.is_starting();
         let orphans = self.orphans(children);
         let selected = orphans.iter().filter(|(pid, _)| self.is_selected(which, *pid, starting));
@@ -506,7 +510,7 @@ impl ProcessTable {
         };
         let left = self.orphans(children).into_iter().filter(is_left);
         let left: Vec<Pid> = left.map(|(pid, _)| pid).collect();
-        self.commands.entry(fence).and_modify(|command| command.left.clone_from(&left));
+        self.commands.entry(fence).and_modify(|command| command.leftovers.clone_from(&left));
         left
     }
 
@@ -521,7 +525,7 @@ impl ProcessTable {
     fn orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
         // Check this first, because the kernel fills a slot without taking the lock.
         let starting = self.is_starting();
-        let own = self.commands.values().filter_map(Command::first);
+        let own = self.commands.values().filter_map(Command::first_pid);
         let own = own.map(Pid::as_raw_pid).collect_set();
         let mut orphans = Vec::new();
         for pid in children.iter().copied() {
@@ -552,9 +556,11 @@ impl ProcessTable {
         };
         let is_owner = |command: &&mut Command| {
             command.process.group().map(Pid::as_raw_pid) == Some(stat.group)
-                || command.left.contains(&pid)
+                || command.leftovers.contains(&pid)
         };
-        if let Some(command) = self.commands.values_mut().find(is_owner).filter(|it| !it.is_asked) {
+        if let Some(command) =
+            self.commands.values_mut().find(is_owner).filter(|it| !it.is_signalled)
+        {
             command.orphan_signals.orphan_killed(signal, Moment::now());
         }
     }
@@ -630,20 +636,20 @@ mod tests {
     }
 
     /// Stops a command before its pid is recorded, and returns the signal that killed it.
-    fn taken_while_starting(meanwhile: impl FnOnce(&mut ProcessTable, Moment)) -> Option<i32> {
+    fn stop_while_starting(meanwhile: impl FnOnce(&mut ProcessTable, Moment)) -> Option<i32> {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
         assert!(table.open(fence, None));
         let kill_at = Moment::now().after(Duration::from_secs(60));
-        table.take(fence, kill_at);
+        table.stop(fence, kill_at);
         meanwhile(&mut table, kill_at);
         let mut child = sleeper();
-        table.started(fence, Pid::from_child(&child));
+        table.record_pid(fence, Pid::from_child(&child));
         child.wait().unwrap().signal()
     }
 
     #[test]
     fn command_taken_while_it_is_started_has_its_grace() {
-        let signal = taken_while_starting(|table, kill_at| {
+        let signal = stop_while_starting(|table, kill_at| {
             assert_eq!(table.kill_due(Moment::now()), Some(kill_at));
         });
         assert_eq!(signal, Some(Signal::TERM.as_raw()));
@@ -651,11 +657,11 @@ mod tests {
 
     #[test]
     fn command_taken_while_it_is_started_is_killed_once_its_grace_is_over() {
-        let late = taken_while_starting(|table, kill_at| {
+        let late = stop_while_starting(|table, kill_at| {
             assert_eq!(table.kill_due(kill_at), None);
         });
-        let all = taken_while_starting(|table, _| {
-            table.take_running(KillReason::LeaseLost, |_| true, Command::kill);
+        let all = stop_while_starting(|table, _| {
+            table.stop_running(KillReason::LeaseLost, |_| true, Command::kill);
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
     }
@@ -666,7 +672,7 @@ mod tests {
         assert!(table.open(fence, None));
         let mut child = sleeper();
         table.pid_slot(fence).unwrap().set(Pid::from_child(&child));
-        table.take(fence, Moment::now().after(Duration::from_secs(60)));
+        table.stop(fence, Moment::now().after(Duration::from_secs(60)));
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
         assert!(table.pid_slot(fence).is_none(), "a killed command must not start");
     }
@@ -676,11 +682,11 @@ mod tests {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
         assert!(table.open(fence, None));
         let late = Moment::now().after(Duration::from_secs(600));
-        table.time_out(late, late);
-        assert_eq!(table.taken(fence), None, "it has not begun");
-        table.limit(fence, late);
-        table.time_out(late, late);
-        assert_eq!(table.taken(fence), Some(KillReason::TimedOut));
+        table.stop_timed_out(late, late);
+        assert_eq!(table.kill_reason(fence), None, "it has not begun");
+        table.set_timeout(fence, late);
+        table.stop_timed_out(late, late);
+        assert_eq!(table.kill_reason(fence), Some(KillReason::TimedOut));
     }
 
     #[test]
@@ -689,9 +695,9 @@ mod tests {
         assert!(table.open(fence, None));
         let now = Moment::now();
         let [sooner, later] = [1, 5].map(|seconds| now.after(Duration::from_secs(seconds)));
-        table.take(fence, later);
-        table.take(fence, sooner);
-        table.take(fence, later);
+        table.stop(fence, later);
+        table.stop(fence, sooner);
+        table.stop(fence, later);
         assert_eq!(table.kill_due(now), Some(sooner));
     }
 }

@@ -12,7 +12,7 @@ use crate::worker::proc;
 const PROCESSES_MAX: usize = 32_768;
 
 /// Shared pages are not apportioned if they are at most this fraction of the total.
-const SHARED_PART: u64 = 16;
+const SHARED_DIVISOR: u64 = 16;
 
 /// The state of a tree at one moment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,8 +36,10 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
             continue;
         }
         let (thread, status) = live_thread(pid);
-        mapped_files_bytes = bytes(&status, "RssFile").unwrap_or_default().max(mapped_files_bytes);
-        let counters = ["RssAnon", "RssShmem", "RssFile", "VmSize"].map(|it| bytes(&status, it));
+        mapped_files_bytes =
+            parse_bytes(&status, "RssFile").unwrap_or_default().max(mapped_files_bytes);
+        let counters =
+            ["RssAnon", "RssShmem", "RssFile", "VmSize"].map(|it| parse_bytes(&status, it));
         // A child of `vfork` has its parent's memory. After `fork`, the mapped files differ.
         if Some(counters) != parent {
             sizes.push((thread, resident_bytes(&status)));
@@ -49,8 +51,9 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
     let others = sum - sizes.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default();
     // Forked processes share pages. Apportioning them is slow, because it walks the page tables.
     // The same walk finds the pages that were freed lazily.
-    let is_exact = others <= sum / SHARED_PART && limit_bytes.is_none_or(|it| sum <= it);
-    let memory_bytes = if is_exact { sum } else { apportioned(sizes.iter().map(|(pid, _)| *pid)) };
+    let is_exact = others <= sum / SHARED_DIVISOR && limit_bytes.is_none_or(|it| sum <= it);
+    let memory_bytes =
+        if is_exact { sum } else { total_proportional_bytes(sizes.iter().map(|(pid, _)| *pid)) };
     Sample { cpu_ms, memory_bytes, mapped_files_bytes }
 }
 
@@ -58,8 +61,8 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
 /// once it has exited.
 fn live_thread(pid: Pid) -> (Pid, String) {
     let status = read(pid, "status");
-    let has_memory = |status: &str| bytes(status, "RssAnon").is_some();
-    if has_memory(&status) || counter(&status, "Threads") <= Some(1) {
+    let has_memory = |status: &str| parse_bytes(status, "RssAnon").is_some();
+    if has_memory(&status) || parse_counter(&status, "Threads") <= Some(1) {
         return (pid, status);
     }
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).into_iter().flatten();
@@ -69,12 +72,12 @@ fn live_thread(pid: Pid) -> (Pid, String) {
 }
 
 fn resident_bytes(status: &str) -> u64 {
-    ["RssAnon", "RssShmem", "VmSwap"].into_iter().filter_map(|name| bytes(status, name)).sum()
+    ["RssAnon", "RssShmem", "VmSwap"].into_iter().filter_map(|name| parse_bytes(status, name)).sum()
 }
 
 /// Adds the processes' shares of their pages. A process without a share may have all its pages in
 /// common with the others, so it only gives a lower bound for the total.
-fn apportioned(pids: impl Iterator<Item = Pid>) -> u64 {
+fn total_proportional_bytes(pids: impl Iterator<Item = Pid>) -> u64 {
     let (mut shares, mut lower_bound) = (0, 0);
     for pid in pids {
         match proportional_bytes(pid) {
@@ -88,14 +91,15 @@ fn apportioned(pids: impl Iterator<Item = Pid>) -> u64 {
 /// Returns `None` for a process that has exited, or that this user may not inspect.
 fn proportional_bytes(pid: Pid) -> Option<u64> {
     let rollup = read(pid, "smaps_rollup");
-    let shares = ["Pss_Anon", "Pss_Shmem", "SwapPss"].into_iter().map(|name| bytes(&rollup, name));
+    let shares =
+        ["Pss_Anon", "Pss_Shmem", "SwapPss"].into_iter().map(|name| parse_bytes(&rollup, name));
     let share = shares.sum::<Option<u64>>()?;
-    Some(share.saturating_sub(bytes(&rollup, "LazyFree").unwrap_or_default()))
+    Some(share.saturating_sub(parse_bytes(&rollup, "LazyFree").unwrap_or_default()))
 }
 
 /// Returns the peak resident memory of this process.
 pub(super) fn own_peak_bytes() -> Option<u64> {
-    bytes(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
+    parse_bytes(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
 }
 
 /// What has happened to all processes since the boot.
@@ -109,7 +113,7 @@ pub(super) struct HostCounters {
 
 pub(super) fn host_counters() -> HostCounters {
     let text = fs::read_to_string("/proc/vmstat").unwrap_or_default();
-    let count = |name| counter(&text, name).unwrap_or_default();
+    let count = |name| parse_counter(&text, name).unwrap_or_default();
     HostCounters { oom_kills: count("oom_kill"), huge_page_faults: count("thp_fault_alloc") }
 }
 
@@ -120,15 +124,15 @@ fn read(pid: Pid, file: &str) -> String {
 }
 
 /// Finds a line such as `oom_kill 3` or `RssAnon: 12 kB`.
-pub(super) fn counter(text: &str, name: &str) -> Option<u64> {
+pub(super) fn parse_counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_ascii_whitespace();
         (words.next()?.trim_end_matches(':') == name).then(|| words.next()?.parse().ok())?
     })
 }
 
-fn bytes(text: &str, name: &str) -> Option<u64> {
-    counter(text, name)?.checked_mul(1024)
+fn parse_bytes(text: &str, name: &str) -> Option<u64> {
+    parse_counter(text, name)?.checked_mul(1024)
 }
 
 /// Adds `utime`, `stime`, `cutime` and `cstime`, which are fields 14 to 17.
@@ -145,8 +149,11 @@ mod tests {
     #[test]
     fn counters_are_found_by_their_whole_name() {
         let text = "Pss:\t 9 kB\nPss_Anon:\t 12 kB\noom_kill 3\n";
-        assert_eq!((bytes(text, "Pss_Anon"), counter(text, "oom_kill")), (Some(12 << 10), Some(3)));
-        assert_eq!(counter(text, "oom"), None);
+        assert_eq!(
+            (parse_bytes(text, "Pss_Anon"), parse_counter(text, "oom_kill")),
+            (Some(12 << 10), Some(3))
+        );
+        assert_eq!(parse_counter(text, "oom"), None);
         let stat = "7 (a) b) R 1 7 7 0 -1 0 5 5 5 5 100 20 3 4 20 0";
         assert_eq!(cpu_ms_of(stat), Some(127_000 / clock_ticks_per_second()));
     }

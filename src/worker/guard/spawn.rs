@@ -217,7 +217,7 @@ pub(super) fn inherited_descriptors() -> io::Result<Vec<c_uint>> {
 ///
 /// Call this before starting a thread, because each thread has its own mask.
 pub(crate) fn reset_inherited_signals() {
-    if disposition(libc::SIGCHLD) == Some(libc::SIG_IGN) {
+    if signal_disposition(libc::SIGCHLD) == Some(libc::SIG_IGN) {
         set_default_action(libc::SIGCHLD);
     }
     // SAFETY: Zeros are a valid `sigset_t`, and on Linux they are the empty set.
@@ -227,11 +227,13 @@ pub(crate) fn reset_inherited_signals() {
 /// Returns the signals that may be handled or ignored, which a child resets to their default
 /// actions. The process must not install a handler after this call.
 pub(super) fn signals_to_reset() -> Vec<c_int> {
-    (1..=libc::SIGRTMAX()).filter(|signal| disposition(*signal) != Some(libc::SIG_DFL)).collect()
+    (1..=libc::SIGRTMAX())
+        .filter(|signal| signal_disposition(*signal) != Some(libc::SIG_DFL))
+        .collect()
 }
 
 /// Returns `None` for a signal that the C library reserves for itself.
-fn disposition(signal: c_int) -> Option<libc::sighandler_t> {
+fn signal_disposition(signal: c_int) -> Option<libc::sighandler_t> {
     // SAFETY: Zeros are a valid `sigaction`, and the call writes only to `action`.
     unsafe {
         let mut action: libc::sigaction = mem::zeroed();
@@ -398,7 +400,7 @@ impl Child<'_> {
         let elsewhere = [Errno::NOENT, Errno::NOTDIR, Errno::NODEV, Errno::STALE, Errno::TIMEDOUT];
         let (mut buffer, mut last) = ([0; PATH_BYTES_MAX], Errno::NOENT);
         for dir in self.plan.path.split(|byte| *byte == b':') {
-            let file = join(&mut buffer, dir, program);
+            let file = join_path(&mut buffer, dir, program);
             let errno = file.map_or(Errno::NAMETOOLONG, |file| self.exec(file));
             if errno == Errno::ACCESS {
                 // Keep searching, but report this error in preference to `ENOENT`.
@@ -450,7 +452,7 @@ fn switch_user(user: &Credentials) -> Result<(), Errno> {
 
 /// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
 /// not fit.
-fn join<'a>(buffer: &'a mut [u8], dir: &[u8], name: &CStr) -> Option<&'a CStr> {
+fn join_path<'a>(buffer: &'a mut [u8], dir: &[u8], name: &CStr) -> Option<&'a CStr> {
     let slash: &[u8] = if dir.is_empty() || dir.ends_with(b"/") { b"" } else { b"/" };
     let mut rest = &mut *buffer;
     for part in [dir, slash, name.to_bytes_with_nul()] {

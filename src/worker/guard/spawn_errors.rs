@@ -16,7 +16,7 @@ use crate::format::display::quote;
 const HEAD_BYTES: u64 = 256;
 
 /// Maximum length of a word quoted in advice.
-const REPEATED_BYTES_MAX: usize = 256;
+const QUOTED_BYTES_MAX: usize = 256;
 
 /// The magic number of a native executable.
 const ELF: &[u8] = b"\x7fELF";
@@ -30,7 +30,7 @@ const NOT_FOUND_ERRORS: [Errno; 3] = [Errno::ENOENT, Errno::ENOTDIR, Errno::ENAM
 
 /// The locations to search for a command's program.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct SearchContext<'a> {
     /// The base for relative names such as `./fit`.
     pub(super) folder: &'a Path,
     /// The search path for bare names.
@@ -40,7 +40,11 @@ pub(super) struct Place<'a> {
 }
 
 /// Returns the likely cause of a launch error, if it can be determined.
-pub(super) fn explain(error: &io::Error, argv: &[String], place: Place<'_>) -> Option<String> {
+pub(super) fn explain(
+    error: &io::Error,
+    argv: &[String],
+    place: SearchContext<'_>,
+) -> Option<String> {
     let program = argv.first()?;
     let errno = Errno::from_raw(error.raw_os_error()?);
     if place.runs_as_other_user {
@@ -48,17 +52,17 @@ pub(super) fn explain(error: &io::Error, argv: &[String], place: Place<'_>) -> O
     }
     match (errno, place.find(program)) {
         // The file exists, so its interpreter or loader is missing.
-        (Errno::ENOENT, Some(file)) => missing_interpreter(&file),
+        (Errno::ENOENT, Some(file)) => explain_missing_interpreter(&file),
         (errno, None) if NOT_FOUND_ERRORS.contains(&errno) => {
             Some(suggestion(program, argv).unwrap_or_else(|| place.not_found_message(program)))
         }
-        (Errno::ENOEXEC, Some(file)) => Some(no_program(&file)),
-        (Errno::EACCES, Some(file)) => not_allowed(&file),
+        (Errno::ENOEXEC, Some(file)) => Some(explain_bad_format(&file)),
+        (Errno::EACCES, Some(file)) => explain_denied(&file),
         _ => None,
     }
 }
 
-impl Place<'_> {
+impl SearchContext<'_> {
     fn find(self, program: &str) -> Option<PathBuf> {
         if program.contains('/') {
             let file = self.folder.join(program);
@@ -85,17 +89,17 @@ fn suggestion(program: &str, argv: &[String]) -> Option<String> {
         return Some("its name ends with a carriage return (a Windows line ending)".into());
     }
     if argv.len() == 1 && program.trim().contains(char::is_whitespace) {
-        return Some(format!("to run a shell command line, use: sh -c {}", repeated(program)));
+        return Some(format!("to run a shell command line, use: sh -c {}", quote_word(program)));
     }
     let (name, _) = program.split_once('=')?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     (!name.is_empty() && name.bytes().all(is_name))
-        .then(|| format!("to set a variable, use: env {} ...", repeated(program)))
+        .then(|| format!("to set a variable, use: env {} ...", quote_word(program)))
 }
 
 /// Explains `ENOENT` for an existing file: its `#!` interpreter or its loader is missing.
-fn missing_interpreter(file: &Path) -> Option<String> {
-    let head = head(file)?;
+fn explain_missing_interpreter(file: &Path) -> Option<String> {
+    let head = read_head(file)?;
     if head.starts_with(ELF) {
         return Some("it was built for another system: its dynamic loader is not installed".into());
     }
@@ -103,7 +107,7 @@ fn missing_interpreter(file: &Path) -> Option<String> {
     let line = String::from_utf8_lossy(line);
     let interpreter = line.split_whitespace().next()?;
     if line.ends_with('\r') {
-        let name = repeated(&file.to_string_lossy());
+        let name = quote_word(&file.to_string_lossy());
         return Some(format!(
             "its first line ends with a carriage return (a Windows line ending); fix it with: \
              sed -i 's/\\r$//' {name}"
@@ -113,8 +117,8 @@ fn missing_interpreter(file: &Path) -> Option<String> {
 }
 
 /// Explains `ENOEXEC`.
-fn no_program(file: &Path) -> String {
-    match head(file) {
+fn explain_bad_format(file: &Path) -> String {
+    match read_head(file) {
         Some(head) if head.is_empty() => "the file is empty".into(),
         Some(head) if head.starts_with(ELF) => "it was built for another architecture".into(),
         Some(head) if head.starts_with(BYTE_ORDER_MARK) => {
@@ -125,19 +129,19 @@ fn no_program(file: &Path) -> String {
 }
 
 /// Explains `EACCES`.
-fn not_allowed(file: &Path) -> Option<String> {
+fn explain_denied(file: &Path) -> Option<String> {
     let known = fs::metadata(file).ok()?;
     if known.is_dir() {
         return Some("it is a directory".into());
     }
     let is_marked = known.permissions().mode() & 0o111 != 0;
-    let name = repeated(&file.to_string_lossy());
+    let name = quote_word(&file.to_string_lossy());
     (!is_marked).then(|| format!("it is not executable: chmod +x {name}"))
 }
 
 /// Reads the start of a regular file. Returns no bytes for a pipe or device, because reading could
 /// block.
-fn head(file: &Path) -> Option<Vec<u8>> {
+fn read_head(file: &Path) -> Option<Vec<u8>> {
     let no_wait = i32::try_from(OFlags::NONBLOCK.bits()).ok()?;
     let file = OpenOptions::new().read(true).custom_flags(no_wait).open(file).ok()?;
     let mut head = Vec::new();
@@ -149,8 +153,8 @@ fn head(file: &Path) -> Option<Vec<u8>> {
 
 /// Shell-quotes a word. A long word is replaced with `'...'`, because running a truncated command
 /// could be harmful.
-fn repeated(word: &str) -> String {
-    if word.len() <= REPEATED_BYTES_MAX { quote(word) } else { "'...'".into() }
+fn quote_word(word: &str) -> String {
+    if word.len() <= QUOTED_BYTES_MAX { quote(word) } else { "'...'".into() }
 }
 
 #[cfg(test)]
@@ -189,7 +193,7 @@ mod tests {
                 error = command.output().unwrap_err();
             }
             let path = OsStr::new("/bin:/usr/bin");
-            let place = Place { folder: &self.0, path, runs_as_other_user: false };
+            let place = SearchContext { folder: &self.0, path, runs_as_other_user: false };
             explain(&error, &argv, place).unwrap_or_default()
         }
     }

@@ -53,9 +53,9 @@ impl StreamOrder {
     }
 
     /// Returns the turns since the last call.
-    pub(in crate::worker) fn take(&self) -> Vec<Stream> {
+    pub(in crate::worker) fn take_turns(&self) -> Vec<Stream> {
         let mut journal = journal();
-        journal.catch_up();
+        journal.read_events();
         self.0.and_then(|(command, _)| journal.turns.remove(&command)).unwrap_or_default()
     }
 }
@@ -68,7 +68,7 @@ impl Drop for StreamOrder {
             journal.remove(err);
             // Removing a watch also queues an event. Drain the queue, because commands without
             // output would otherwise fill it.
-            journal.catch_up();
+            journal.read_events();
         }
     }
 }
@@ -90,7 +90,7 @@ impl Journal {
         }
     }
 
-    fn catch_up(&mut self) {
+    fn read_events(&mut self) {
         let Some(inotify) = &self.inotify else { return };
         let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
         let mut events = inotify::Reader::new(inotify, &mut buffer);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 /// A thread exits after this long without a task.
-const IDLE_MAX: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Task = Box<dyn FnOnce() + Send>;
 
@@ -41,18 +41,19 @@ impl ThreadPool {
         let pool = self.clone();
         let serve = move || {
             task();
-            while let Some(task) = pool.next() {
+            while let Some(task) = pool.next_task() {
                 task();
             }
         };
         thread::Builder::new().name("command".into()).spawn(serve).map(drop)
     }
 
-    /// Waits for a task, for at most [`IDLE_MAX`].
-    fn next(&self) -> Option<Task> {
+    /// Waits for a task, for at most [`IDLE_TIMEOUT`].
+    fn next_task(&self) -> Option<Task> {
         let mut state = self.lock();
         state.waiting += 1;
-        let waited = self.0.queued.wait_timeout_while(state, IDLE_MAX, |it| it.tasks.is_empty());
+        let waited =
+            self.0.queued.wait_timeout_while(state, IDLE_TIMEOUT, |it| it.tasks.is_empty());
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.waiting -= 1;
         state.tasks.pop_front()

@@ -78,7 +78,7 @@ impl WakeupSender {
 
     /// Records that a signal was reported to the node, and wakes the threads waiting for that
     /// report.
-    pub(super) fn signal_reported(&self, now: Moment) {
+    pub(super) fn mark_signal_reported(&self, now: Moment) {
         self.progress().reported_at = Some(now);
         self.0.on_progress.notify_all();
     }
@@ -145,7 +145,7 @@ mod tests {
         });
         stream.read_exact(&mut [0]).expect("the timeout wakes the loop");
         sender.signals_checked(began);
-        sender.signal_reported(Moment::now());
+        sender.mark_signal_reported(Moment::now());
         sender.signals_checked(Moment::now());
         assert!(waiter.unwrap().join().unwrap());
     }

@@ -61,7 +61,7 @@ impl OutputFiles {
     pub(in crate::worker) fn resume(&self) {
         self.0.is_suspended.store(false, Ordering::SeqCst);
         // The directory may have files from an earlier run.
-        self.note_new_file();
+        self.notify_new_file();
     }
 
     fn is_suspended(&self) -> bool {
@@ -85,7 +85,7 @@ impl OutputFiles {
         Some(OutputDir { reserve_bytes: self.reserve_bytes(), ..dir })
     }
 
-    pub(in crate::worker) fn note_new_file(&self) {
+    pub(in crate::worker) fn notify_new_file(&self) {
         let _is_awake = self.0.created.0.try_send(());
     }
 
@@ -145,12 +145,12 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
             let _is_open = files.0.created.1.recv().await;
         }
         let dir = files.dir();
-        tasks::spawn_blocking(move || dir.inspect(relieve_disk)).await;
+        tasks::spawn_blocking(move || dir.inspect(free_disk_space)).await;
         tasks::sleep(TICK).await;
     }
 }
 
-fn relieve_disk(dir: &OutputDir) {
+fn free_disk_space(dir: &OutputDir) {
     if dir.disk_shortage(0).is_ok_and(|bytes| bytes > 0) {
         log::warn!("deleting files in {}: the disk is nearly full", dir.path().display());
         let _is_still_short = dir.make_room(0);

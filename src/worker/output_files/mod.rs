@@ -28,7 +28,7 @@ pub(super) use writer::{Budget, Writer};
 use crate::collections::{self, CollectExt};
 use crate::types::{Fence, JobId};
 use crate::wire::output::full::Chunk;
-use crate::wire::output::relay::ANSWER_BYTES_MAX;
+use crate::wire::output::relay::RESPONSE_BYTES_MAX;
 use crate::worker::free_space::{FreeSpace, INODES_MIN};
 
 pub(crate) const KEEP_BYTES_MIN: u64 = 1 << 20;
@@ -37,11 +37,11 @@ pub(crate) const KEEP_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MIN: u64 = 64 << 10;
 
 /// A job whose files exceed this fraction of the available space loses them before any other job.
-const SHARE_PART: u64 = 4;
+const SHARE_DIVISOR: u64 = 4;
 
 /// The files leave this fraction of their disk free, up to the maximum below. That is twice the
 /// reserve of a node, which may share the disk with a worker.
-const FREE_PART: u64 = 8;
+const FREE_DIVISOR: u64 = 8;
 const FREE_BYTES_MAX: u64 = 2 << 30;
 
 /// They leave this much in addition, because a node that nears its reserve starts to free space.
@@ -75,7 +75,7 @@ impl Segment {
     }
 
     /// Returns `None` for any other file, which is never deleted.
-    fn of(name: &str) -> Option<Self> {
+    fn parse(name: &str) -> Option<Self> {
         let stem = name.strip_suffix(".log").or_else(|| name.strip_suffix(".spans"))?;
         let mut parts = stem.split('.');
         let (job, fence) = (parts.next()?.parse().ok()?, Fence(parts.next()?.parse().ok()?));
@@ -144,7 +144,7 @@ impl OutputDir {
     /// Lists the segments in ascending order.
     fn list(&self) -> Vec<Segment> {
         let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
-        let segments = entries.filter_map(|entry| Segment::of(entry.file_name().to_str()?));
+        let segments = entries.filter_map(|entry| Segment::parse(entry.file_name().to_str()?));
         segments.collect_set().into_iter().collect()
     }
 
@@ -168,9 +168,9 @@ impl OutputDir {
 
     /// Returns how much the disk lacks if `wanted` more bytes are written.
     fn disk_shortage(&self, wanted: u64) -> io::Result<u64> {
-        let FreeSpace { bytes, inodes } = FreeSpace::of(self.path())?;
+        let FreeSpace { bytes, inodes } = FreeSpace::measure(self.path())?;
         let missing_bytes = bytes.map_or(0, |disk| {
-            let own = (disk.total / FREE_PART).min(FREE_BYTES_MAX);
+            let own = (disk.total / FREE_DIVISOR).min(FREE_BYTES_MAX);
             own.max(self.reserve_bytes)
                 .saturating_add(MARGIN_BYTES + wanted)
                 .saturating_sub(disk.free)
@@ -193,7 +193,9 @@ impl OutputDir {
         let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         let surplus = (total + wanted).saturating_sub(self.keep_bytes);
         let mut missing = surplus.max(self.disk_shortage(wanted)?);
-        for (segment, bytes) in deletion_order(&files, total.saturating_sub(missing) / SHARE_PART) {
+        for (segment, bytes) in
+            deletion_order(&files, total.saturating_sub(missing) / SHARE_DIVISOR)
+        {
             if missing == 0 {
                 break;
             }
@@ -226,7 +228,8 @@ impl OutputDir {
         if left == 0 {
             return Ok(None);
         }
-        let mut bytes = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX)];
+        let mut bytes =
+            vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(RESPONSE_BYTES_MAX)];
         let count = file.read_at(&mut bytes, from - segment.offset)?;
         let (layout, count) = spans::read(&self.spans_file(segment), from..from + count as u64)?;
         bytes.truncate(count);

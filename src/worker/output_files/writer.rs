@@ -14,10 +14,10 @@ use crate::worker::clock::Moment;
 use crate::worker::output_files::{FILE_BYTES_MIN, OutputDir, Segment, spans};
 
 /// A file ends after this fraction of the directory's limit.
-const SEGMENT_PART: u64 = 8;
+const SEGMENT_DIVISOR: u64 = 8;
 
 /// Space is claimed in steps of this fraction of the limit, up to the maximum below.
-const STEP_PART: u64 = 16;
+const STEP_DIVISOR: u64 = 16;
 const STEP_BYTES_MAX: u64 = 16 << 20;
 
 /// After a failure, a command's output is dropped for this long.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Short output is written to a file after this long, so that it can be followed stream by stream.
 /// Most short commands have finished by then.
-const HOLD_TIME: Duration = Duration::from_millis(100);
+const FLUSH_DELAY: Duration = Duration::from_millis(100);
 
 /// The space that all commands of a guard share.
 #[derive(Debug, Default)]
@@ -123,7 +123,7 @@ impl<'a> Writer<'a> {
 
     /// Returns the time until [`Writer::flush`] is due, if any output is held.
     pub(in crate::worker) fn time_to_flush(&self) -> Option<Duration> {
-        self.held.as_ref().map(|(since, _)| HOLD_TIME.saturating_sub(Moment::now().since(*since)))
+        self.held.as_ref().map(|(since, _)| FLUSH_DELAY.saturating_sub(Moment::now().since(*since)))
     }
 
     /// Stores the held output. Returns whether this has created a file.
@@ -176,14 +176,14 @@ impl<'a> Writer<'a> {
             bytes.len() as u64 + if stream == Stream::Stderr { spans::ENTRY_BYTES } else { 0 };
         let cost = size + FILE_BYTES_MIN;
         if *credit < cost {
-            let step = (dir.keep_bytes / STEP_PART).min(STEP_BYTES_MAX).max(cost);
+            let step = (dir.keep_bytes / STEP_DIVISOR).min(STEP_BYTES_MAX).max(cost);
             dir.create()?;
             dir.make_room(step)?;
             *credit = step;
         }
         // The file may have been deleted to make room.
         let is_usable = |current: &OpenSegment| {
-            current.bytes < dir.keep_bytes / SEGMENT_PART
+            current.bytes < dir.keep_bytes / SEGMENT_DIVISOR
                 && current.file.metadata().is_ok_and(|file| file.nlink() > 0)
         };
         let current = self.current.take().filter(is_usable);

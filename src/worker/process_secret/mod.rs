@@ -13,11 +13,11 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use crate::jobs::lease::ProcessSecret;
-use crate::worker::orphans::{NOTE, disown_copy, kill_survivors};
-use crate::worker::process_secret::file::{NAME, Origin, forget, read, write};
+use crate::worker::orphans::{NOTE, kill_survivors, remove_copied_record};
+use crate::worker::process_secret::file::{NAME, Origin, read, remove, write};
 
 impl Origin {
-    fn here(is_never_cloned: bool) -> io::Result<Self> {
+    fn current(is_never_cloned: bool) -> io::Result<Self> {
         let boot_id = fs::read("/proc/sys/kernel/random/boot_id")?;
         Ok(Self {
             boot_id,
@@ -41,15 +41,15 @@ fn host_identity() -> Option<Vec<u8>> {
 
 /// Returns this process's secret, or `None` if the system has no random source. Call this before
 /// the first guard starts, which replaces the record of the previous guard.
-pub(in crate::worker) fn obtain(
+pub(in crate::worker) fn obtain_secret(
     notes: Option<&Path>,
     is_never_cloned: bool,
 ) -> Option<ProcessSecret> {
     let Some(notes) = notes else { return ProcessSecret::random() };
-    disown_copy(notes);
-    let origin = Origin::here(is_never_cloned);
-    let inherited = origin.as_ref().ok().and_then(|origin| inherit(notes, origin));
-    forget(notes);
+    remove_copied_record(notes);
+    let origin = Origin::current(is_never_cloned);
+    let inherited = origin.as_ref().ok().and_then(|origin| inherit_secret(notes, origin));
+    remove(notes);
     let secret = inherited.or_else(ProcessSecret::random)?;
     if let Err(error) = origin.and_then(|origin| write(notes, secret, &origin)) {
         log::warn!(
@@ -61,7 +61,7 @@ pub(in crate::worker) fn obtain(
 }
 
 /// Returns the previous process's secret, if none of its commands can be running.
-fn inherit(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
+fn inherit_secret(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
     let (secret, then) = read(notes)?;
     if then.boot_id == now.boot_id {
         return kill_survivors(notes).then_some(secret);
@@ -88,7 +88,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("raftq-secret-{}", std::process::id()));
         let copy = dir.join("copy");
         fs::create_dir_all(&copy).unwrap();
-        let obtain = |notes: Option<&Path>| obtain(notes, false);
+        let obtain = |notes: Option<&Path>| obtain_secret(notes, false);
         let first = obtain(Some(&dir)).unwrap();
         assert_eq!(fs::metadata(dir.join(NAME)).unwrap().mode() & 0o777, 0o600);
         record_guard_name(&dir, &format!("{:016x}", fastrand::u64(..)));
@@ -116,12 +116,16 @@ mod tests {
             |boot, host: &str| Origin { boot_id: vec![boot; BOOT_ID_BYTES], host: host.into() };
         let secret = ProcessSecret([7; 16]);
         for (then, now) in ["", "a", "b"].into_iter().flat_map(|it| [(it, ""), (it, "a")]) {
-            forget(&dir);
+            remove(&dir);
             write(&dir, secret, &origin(1, then)).unwrap();
             fs::write(dir.join(NOTE), "").unwrap();
-            assert_eq!(inherit(&dir, &origin(1, now)), None, "no reboot, and an unknown guard");
+            assert_eq!(
+                inherit_secret(&dir, &origin(1, now)),
+                None,
+                "no reboot, and an unknown guard"
+            );
             let expected = (then == "a" && now == "a").then_some(secret);
-            assert_eq!(inherit(&dir, &origin(2, now)), expected, "{then:?}, then {now:?}");
+            assert_eq!(inherit_secret(&dir, &origin(2, now)), expected, "{then:?}, then {now:?}");
         }
         fs::remove_dir_all(dir).unwrap();
     }

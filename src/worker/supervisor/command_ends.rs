@@ -1,7 +1,7 @@
 //! Decides what happens to a job when its command exits. The worker reports a verdict, releases the
 //! job, or lets the attempt count as failed.
 
-use crate::client::error::name_jobs;
+use crate::client::error::format_job_ids;
 use crate::jobs::job::Verdict;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, JobId};
@@ -15,7 +15,7 @@ impl Supervisor {
         self.guard.record_response();
         match event {
             Event::Started { fence, pid } => {
-                self.fitness.began();
+                self.spawn_backoff.on_success();
                 self.attempts.entry(fence).and_modify(|attempt| attempt.pid = Some(pid));
                 log::debug!("fence {fence} runs as process {pid}");
             }
@@ -23,24 +23,24 @@ impl Supervisor {
             Event::Leased { until } => self.guard_lease = self.guard_lease.max(until),
             // Output goes directly to its reader.
             Event::Seen { .. } => {}
-            Event::Signalled => self.signalled.guard(now),
-            Event::Unfit { fence, why } => self.cannot_start(fence, &why, now),
+            Event::Signalled => self.signalled.record_guard_signal(now),
+            Event::Unfit { fence, why } => self.on_start_failed(fence, &why, now),
             Event::Ended { fence, verdict, taken: true } if !is_planted(Bug::OutputCutOff) => {
-                self.taken(fence, verdict, now);
+                self.on_killed(fence, verdict, now);
             }
-            Event::Ended { fence, verdict, .. } => self.ended(fence, verdict, now),
+            Event::Ended { fence, verdict, .. } => self.on_exited(fence, verdict, now),
         }
     }
 
     /// Handles a command that exited by itself.
-    pub(super) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+    pub(super) fn on_exited(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
         if matches!(attempt.stage, Stage::Killed { .. }) {
             // The guard does not know of the kill, which may have cut the output short.
             self.return_interrupted(fence, Some(verdict));
-        } else if !self.signalled.explains(&verdict, self.stop.is_some(), now) {
+        } else if !self.signalled.explains_failure(&verdict, self.stop.is_some(), now) {
             self.attempts.remove(&fence);
-            self.protocol.ended(fence, verdict, now);
+            self.protocol.on_finished(fence, verdict, now);
         } else if matches!(attempt.stage, Stage::Running) {
             attempt.stage = Stage::Signalled(verdict, now.after(STOP_SIGNAL_WAIT));
         } else {
@@ -50,20 +50,20 @@ impl Supervisor {
 
     /// Resolves commands that were killed by a signal. Their jobs are released if the worker is
     /// stopping. Otherwise the attempts fail.
-    pub(super) fn settle_signalled(&mut self, now: Moment) {
+    pub(super) fn resolve_signalled(&mut self, now: Moment) {
         let is_due = |attempt: &SupervisedAttempt| match attempt.stage {
             Stage::Signalled(_, until) => self.stop.is_some() || until <= now,
-            Stage::Pending(_) | Stage::Running | Stage::Ending | Stage::Killed { .. } => false,
+            Stage::Pending(_) | Stage::Running | Stage::Stopping | Stage::Killed { .. } => false,
         };
         let due = self.attempts.iter().filter(|(_, it)| is_due(it)).map(|(fence, _)| *fence);
-        due.collect::<Vec<_>>().into_iter().for_each(|fence| self.settle(fence, now));
+        due.collect::<Vec<_>>().into_iter().for_each(|fence| self.free_slot(fence, now));
     }
 
     /// Frees the slot of a command that is gone, without waiting for the guard or for a signal.
-    fn settle(&mut self, fence: Fence, now: Moment) {
+    fn free_slot(&mut self, fence: Fence, now: Moment) {
         match self.attempts.get(&fence).map(|attempt| &attempt.stage) {
             Some(Stage::Signalled(verdict, _)) if self.stop.is_none() => {
-                self.protocol.ended(fence, verdict.clone(), now);
+                self.protocol.on_finished(fence, verdict.clone(), now);
                 self.attempts.remove(&fence);
             }
             Some(Stage::Pending(_)) => self.return_unstarted(fence, "its worker had no guard"),
@@ -73,12 +73,12 @@ impl Supervisor {
 
     /// Handles a command that the guard killed or refused to start. If the worker did not order the
     /// kill, the guard's lease or the command's own lease must have expired.
-    fn taken(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+    fn on_killed(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
         let Some(attempt) = self.attempts.get(&fence) else { return };
         let has_started = attempt.pid.is_some();
         let is_unasked = matches!(attempt.stage, Stage::Running);
-        if is_unasked && attempt.overtime().is_none() && self.protocol.lease().is_some() {
-            self.protocol.give_up("the guard's lease has expired", None, now);
+        if is_unasked && attempt.overtime().is_none() && self.protocol.lease_deadline().is_some() {
+            self.protocol.abandon_incarnation("the guard's lease has expired", None, now);
         }
         if has_started {
             self.return_interrupted(fence, Some(verdict));
@@ -89,9 +89,9 @@ impl Supervisor {
 
     /// Releases a job and pauses the worker, because the host could not start the command. Without
     /// the pause, a worker that fails quickly would be assigned nearly all jobs.
-    fn cannot_start(&mut self, fence: Fence, why: &str, now: Moment) {
+    fn on_start_failed(&mut self, fence: Fence, why: &str, now: Moment) {
         self.return_unstarted(fence, why);
-        if let Some(pause) = self.fitness.failed(now) {
+        if let Some(pause) = self.spawn_backoff.on_failure(now) {
             log::error!(
                 "this host cannot start commands: {why}; the worker will accept no jobs for {} s",
                 pause.as_secs()
@@ -101,14 +101,14 @@ impl Supervisor {
 
     /// Handles the death of the guard and all its commands. Attempts that may have killed the guard
     /// count as failures. The worker releases the other jobs.
-    pub(super) fn lose_guard(&mut self, how: &str, now: Moment) {
+    pub(super) fn on_guard_lost(&mut self, how: &str, now: Moment) {
         let suspects = self.suspects();
-        let pause = self.guard.gone(now);
-        if self.closing.is_some() {
+        let pause = self.guard.on_exited(now);
+        if self.guard_exit_deadline.is_some() {
             return;
         }
         let jobs: Vec<JobId> = suspects.iter().map(|(job, _)| *job).collect();
-        let who = if jobs.is_empty() { "no job".into() } else { name_jobs(&jobs) };
+        let who = if jobs.is_empty() { "no job".into() } else { format_job_ids(&jobs) };
         let next = match self.stop {
             Some(_) => String::new(),
             None => format!("; a new guard starts in {} ms", pause.as_millis()),
@@ -116,10 +116,10 @@ impl Supervisor {
         log::error!("the guard process has exited ({how}); {who} used up an attempt{next}");
         for (_, fence) in suspects {
             self.attempts.remove(&fence);
-            self.protocol.crashed(fence);
+            self.protocol.on_guard_crash(fence);
         }
         let rest: Vec<Fence> = self.attempts.keys().copied().collect();
-        rest.into_iter().for_each(|fence| self.settle(fence, now));
+        rest.into_iter().for_each(|fence| self.free_slot(fence, now));
     }
 
     /// Returns the jobs that may have killed the guard. An unresponsive guard was probably starved
@@ -137,6 +137,6 @@ impl Supervisor {
             running.retain(|(job, _)| before.contains(job));
         }
         // A cluster with long leases assigns the blame itself, and needs to know all candidates.
-        if self.protocol.supports_leases() { running } else { self.trials.suspects(running) }
+        if self.protocol.supports_leases() { running } else { self.probations.suspects(running) }
     }
 }

@@ -10,39 +10,39 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard_protocol::{Order, Prolong};
-use crate::worker::supervisor::guard_watchdog::Due;
+use crate::worker::supervisor::guard_watchdog::WatchdogAction;
 use crate::worker::supervisor::{
     Action, LAPSE_TIMEOUT, NO_LEASE, Stage, SupervisedAttempt, Supervisor,
 };
 
 impl SupervisedAttempt {
-    fn is_ending(&self) -> bool {
-        matches!(self.stage, Stage::Ending)
+    fn is_stopping(&self) -> bool {
+        matches!(self.stage, Stage::Stopping)
     }
 
     /// Returns whether the command must end with the worker's lease.
     fn ends_with_worker_lease(&self) -> bool {
-        self.is_ending() && self.overtime().is_none()
+        self.is_stopping() && self.overtime().is_none()
     }
 }
 
 impl Supervisor {
     /// Sends lease changes to the guard.
-    pub(super) fn pass_lease(&mut self, now: Moment) {
-        let before = std::mem::replace(&mut self.lease, self.protocol.lease());
+    pub(super) fn sync_lease(&mut self, now: Moment) {
+        let before = std::mem::replace(&mut self.lease, self.protocol.lease_deadline());
         match (before, self.lease) {
             (Some(end), None) if !self.attempts.is_empty() => {
-                self.order(Order::KillAll);
-                self.order_lease();
+                self.send_order(Order::KillAll);
+                self.send_lease();
                 self.lapse_deadline = Some(end.max(now).after(LAPSE_TIMEOUT));
             }
             (_, Some(_)) if before != self.lease => {
-                self.order_lease();
+                self.send_lease();
                 if self.attempts.is_empty() {
-                    self.guard.renewed(now);
+                    self.guard.on_lease_renewed(now);
                 }
                 if self.stop.is_none() && std::mem::take(&mut self.has_inherited) {
-                    self.actions.push(Action::Keep(None));
+                    self.actions.push(Action::SaveReports(None));
                 }
             }
             (_, Some(_) | None) => {}
@@ -51,45 +51,50 @@ impl Supervisor {
 
     /// Sends the lease. The order also serves as a ping, because the guard acknowledges even an
     /// unchanged lease. A stalled guard gets no more of these, so that its pipe does not fill up.
-    fn order_lease(&mut self) {
+    fn send_lease(&mut self) {
         let until = match is_planted(Bug::CommandWithoutLease) {
             true => Moment::NEVER,
             false => self.lease.unwrap_or(NO_LEASE),
         };
         if !self.guard.is_stalled() {
-            self.order(Order::Lease { until });
+            self.send_order(Order::Lease { until });
         }
     }
 
-    pub(super) fn prolong(&mut self, fence: Fence, lease_ms: u64) {
+    pub(super) fn extend_lease(&mut self, fence: Fence, lease_ms: u64) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
         attempt.lease_ms = Some(lease_ms);
         if self.guard.is_up() && !self.pending.contains(&fence) {
-            self.actions.push(Action::Prolong(Prolong { fence, lease_ms }));
+            self.actions.push(Action::ExtendLease(Prolong { fence, lease_ms }));
         }
     }
 
     pub(super) fn watch_guard(&mut self, now: Moment) {
-        self.kill_commands(|it| it.is_ending() && it.overdue_at.is_some_and(|at| at <= now));
+        self.kill_commands(|it| it.is_stopping() && it.overdue_at.is_some_and(|at| at <= now));
         let ends_with_worker_lease =
             || self.attempts.values().any(SupervisedAttempt::ends_with_worker_lease);
         self.lapse_deadline = self.lapse_deadline.filter(|_| ends_with_worker_lease());
         if self.lapse_deadline.take_if(|end| *end <= now).is_some() {
-            self.enforce(SupervisedAttempt::ends_with_worker_lease, now);
+            self.kill_guard_or_commands(SupervisedAttempt::ends_with_worker_lease, now);
         }
-        let is_ending = || self.attempts.values().any(SupervisedAttempt::is_ending);
-        match self.guard.due(self.attempts.is_empty(), is_ending, now) {
-            Some(Due::Ask) => self.order_lease(),
+        let is_ending = || self.attempts.values().any(SupervisedAttempt::is_stopping);
+        match self.guard.next_action(self.attempts.is_empty(), is_ending, now) {
+            Some(WatchdogAction::Ping) => self.send_lease(),
             // A stalled guard's lease has expired, so it would kill the ordinary commands anyway.
-            Some(Due::Kill) if self.guard.is_stalled() => self.enforce(
+            Some(WatchdogAction::Kill) if self.guard.is_stalled() => self.kill_guard_or_commands(
                 |it| {
-                    it.is_ending() || matches!(it.stage, Stage::Running) && it.overtime().is_none()
+                    it.is_stopping()
+                        || matches!(it.stage, Stage::Running) && it.overtime().is_none()
                 },
                 now,
             ),
-            Some(Due::Kill) => self.enforce(SupervisedAttempt::is_ending, now),
-            Some(Due::Start) if self.stop.is_none() => self.actions.push(Action::StartGuard),
-            Some(Due::Start) | None => {}
+            Some(WatchdogAction::Kill) => {
+                self.kill_guard_or_commands(SupervisedAttempt::is_stopping, now)
+            }
+            Some(WatchdogAction::Start) if self.stop.is_none() => {
+                self.actions.push(Action::StartGuard)
+            }
+            Some(WatchdogAction::Start) | None => {}
         }
     }
 
@@ -102,7 +107,7 @@ impl Supervisor {
     }
 
     /// Kills an unresponsive guard, or only the commands that `must_end`.
-    fn enforce(&mut self, must_end: fn(&SupervisedAttempt) -> bool, now: Moment) {
+    fn kill_guard_or_commands(&mut self, must_end: fn(&SupervisedAttempt) -> bool, now: Moment) {
         if self.must_spare_guard(now) { self.kill_commands(must_end) } else { self.kill_guard() }
     }
 
@@ -117,7 +122,7 @@ impl Supervisor {
         }
         // The guard may not have started a command yet.
         for (fence, _) in &commands {
-            self.order(Order::Kill { fence: *fence, grace: Duration::ZERO });
+            self.send_order(Order::Kill { fence: *fence, grace: Duration::ZERO });
         }
         if !commands.is_empty() {
             log::error!("killing {} commands that the guard did not stop in time", commands.len());
@@ -125,7 +130,7 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn commands_killed(&mut self, fences: &[Fence]) {
+    pub(super) fn on_commands_killed(&mut self, fences: &[Fence]) {
         for fence in fences {
             if let Some(SupervisedAttempt { stage: Stage::Killed { is_gone }, .. }) =
                 self.attempts.get_mut(fence)
@@ -150,7 +155,7 @@ impl Supervisor {
     pub(super) fn kill_guard(&mut self) {
         if self.guard.is_up() {
             log::error!("killing the guard, which did not respond in time");
-            self.guard.killed();
+            self.guard.on_killed();
             self.actions.push(Action::KillGuard);
         }
     }

@@ -14,10 +14,10 @@ const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The guard may miss this many consecutive pings, which amounts to 10 s of silence. A live guard
 /// on an overloaded host can be nearly that slow.
-const UNANSWERED_MAX: u32 = 24;
+const MISSED_PINGS_MAX: u32 = 24;
 
-/// Replaces `UNANSWERED_MAX` while the guard has commands to kill.
-const UNANSWERED_ENDING_MAX: u32 = 4;
+/// Replaces `MISSED_PINGS_MAX` while the guard has commands to kill.
+const MISSED_PINGS_STOPPING_MAX: u32 = 4;
 
 /// After this many consecutive guard deaths, the worker accepts no jobs until a guard responds.
 const DEATHS_MAX: u32 = 3;
@@ -26,14 +26,14 @@ const DEATHS_MAX: u32 = 3;
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// A guard that lives this long resets the count of deaths.
-const STEADY: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(in crate::worker) struct GuardWatchdog {
     state: State,
     /// When the current guard was started.
     since: Option<Moment>,
-    /// Consecutive guards that died before `STEADY`.
+    /// Consecutive guards that died before `STABLE_AFTER`.
     deaths: u32,
     rng: fastrand::Rng,
 }
@@ -43,8 +43,8 @@ enum State {
     /// The worker counts pings instead of time, so that it does not blame the guard after its own
     /// freeze.
     Up {
-        ask_at: Moment,
-        unanswered: u32,
+        ping_at: Moment,
+        missed_pings: u32,
         has_responded: bool,
     },
     /// The worker has killed the guard and is waiting for it to exit.
@@ -57,8 +57,8 @@ enum State {
 
 /// The next action on the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::worker) enum Due {
-    Ask,
+pub(in crate::worker) enum WatchdogAction {
+    Ping,
     Kill,
     Start,
 }
@@ -67,32 +67,32 @@ impl GuardWatchdog {
     pub(in crate::worker) fn new(seed: u64, now: Moment) -> Self {
         let rng = fastrand::Rng::with_seed(seed);
         let mut watch = Self { state: State::Starting, since: None, deaths: 0, rng };
-        watch.started(now);
+        watch.on_started(now);
         watch
     }
 
-    pub(in crate::worker) fn started(&mut self, now: Moment) {
-        self.state = State::Up { ask_at: now, unanswered: 0, has_responded: false };
+    pub(in crate::worker) fn on_started(&mut self, now: Moment) {
+        self.state = State::Up { ping_at: now, missed_pings: 0, has_responded: false };
         self.since = Some(now);
     }
 
     pub(in crate::worker) fn record_response(&mut self) {
-        if let State::Up { ask_at, unanswered, has_responded } = &mut self.state {
+        if let State::Up { ping_at, missed_pings, has_responded } = &mut self.state {
             // A stalled guard has missed renewals, and needs the lease before any new command.
-            if *unanswered > UNANSWERED_MAX {
-                *ask_at = Moment(0);
+            if *missed_pings > MISSED_PINGS_MAX {
+                *ping_at = Moment(0);
             }
-            (*unanswered, *has_responded) = (0, true);
+            (*missed_pings, *has_responded) = (0, true);
         }
     }
 
-    pub(in crate::worker) fn killed(&mut self) {
+    pub(in crate::worker) fn on_killed(&mut self) {
         self.state = State::Killed;
     }
 
     /// Records the guard's exit, and returns the backoff before the next start.
-    pub(in crate::worker) fn gone(&mut self, now: Moment) -> Duration {
-        if self.since.take().is_some_and(|since| since.after(STEADY) <= now) {
+    pub(in crate::worker) fn on_exited(&mut self, now: Moment) -> Duration {
+        if self.since.take().is_some_and(|since| since.after(STABLE_AFTER) <= now) {
             self.deaths = 0;
         }
         let pause = backoff(self.deaths, RETRY_MAX, &mut self.rng);
@@ -102,30 +102,30 @@ impl GuardWatchdog {
     }
 
     /// Counts an idle worker's lease renewal as a ping, unless a ping is outstanding.
-    pub(super) fn renewed(&mut self, now: Moment) {
-        if let State::Up { ask_at, unanswered: unanswered @ 0, .. } = &mut self.state {
-            (*ask_at, *unanswered) = (now.after(PING_INTERVAL), 1);
+    pub(super) fn on_lease_renewed(&mut self, now: Moment) {
+        if let State::Up { ping_at, missed_pings: unanswered @ 0, .. } = &mut self.state {
+            (*ping_at, *unanswered) = (now.after(PING_INTERVAL), 1);
         }
     }
 
     /// Returns the next action, if any. `is_ending` returns whether the guard has commands to kill.
-    pub(super) fn due(
+    pub(super) fn next_action(
         &mut self,
         is_idle: bool,
         is_ending: impl FnOnce() -> bool,
         now: Moment,
-    ) -> Option<Due> {
+    ) -> Option<WatchdogAction> {
         self.wake_at(is_idle).filter(|at| *at <= now)?;
         match &mut self.state {
-            State::Up { ask_at, unanswered, .. } => {
-                let max = if is_ending() { UNANSWERED_ENDING_MAX } else { UNANSWERED_MAX };
-                *ask_at = now.after(PING_INTERVAL);
-                *unanswered = unanswered.saturating_add(1);
-                Some(if *unanswered > max { Due::Kill } else { Due::Ask })
+            State::Up { ping_at, missed_pings, .. } => {
+                let max = if is_ending() { MISSED_PINGS_STOPPING_MAX } else { MISSED_PINGS_MAX };
+                *ping_at = now.after(PING_INTERVAL);
+                *missed_pings = missed_pings.saturating_add(1);
+                Some(if *missed_pings > max { WatchdogAction::Kill } else { WatchdogAction::Ping })
             }
             State::Down { .. } => {
                 self.state = State::Starting;
-                Some(Due::Start)
+                Some(WatchdogAction::Start)
             }
             State::Killed | State::Starting => None,
         }
@@ -133,10 +133,10 @@ impl GuardWatchdog {
 
     pub(in crate::worker) fn wake_at(&self, is_idle: bool) -> Option<Moment> {
         match self.state {
-            State::Up { ask_at, unanswered: 0, has_responded: true } if is_idle => {
-                Some(ask_at.after(IDLE_PING_INTERVAL.saturating_sub(PING_INTERVAL)))
+            State::Up { ping_at, missed_pings: 0, has_responded: true } if is_idle => {
+                Some(ping_at.after(IDLE_PING_INTERVAL.saturating_sub(PING_INTERVAL)))
             }
-            State::Up { ask_at: at, .. } | State::Down { retry_at: at } => Some(at),
+            State::Up { ping_at: at, .. } | State::Down { retry_at: at } => Some(at),
             State::Killed | State::Starting => None,
         }
     }
@@ -147,12 +147,15 @@ impl GuardWatchdog {
 
     /// Returns whether the guard has missed so many pings that it may have lost its lease.
     pub(super) fn is_slow(&self) -> bool {
-        matches!(self.state, State::Up { unanswered, .. } if unanswered > UNANSWERED_ENDING_MAX)
+        matches!(
+            self.state,
+            State::Up { missed_pings, .. } if missed_pings > MISSED_PINGS_STOPPING_MAX
+        )
     }
 
     /// Returns whether the guard has missed so many pings that it is due to be killed.
     pub(super) fn is_stalled(&self) -> bool {
-        matches!(self.state, State::Up { unanswered, .. } if unanswered > UNANSWERED_MAX)
+        matches!(self.state, State::Up { missed_pings, .. } if missed_pings > MISSED_PINGS_MAX)
     }
 
     pub(super) fn is_killed(&self) -> bool {
@@ -173,11 +176,11 @@ mod tests {
     fn idle_guard_is_pinged_only_when_a_renewal_is_missing_or_unanswered() {
         let mut watchdog = GuardWatchdog::new(1, Moment(0));
         watchdog.record_response();
-        watchdog.renewed(Moment(1000));
+        watchdog.on_lease_renewed(Moment(1000));
         assert_eq!(watchdog.wake_at(true), Some(Moment(1400)), "unanswered");
         watchdog.record_response();
         assert_eq!(watchdog.wake_at(false), Some(Moment(1400)), "busy");
-        assert_eq!(watchdog.due(true, || false, Moment(2999)), None);
-        assert_eq!(watchdog.due(true, || false, Moment(3000)), Some(Due::Ask));
+        assert_eq!(watchdog.next_action(true, || false, Moment(2999)), None);
+        assert_eq!(watchdog.next_action(true, || false, Moment(3000)), Some(WatchdogAction::Ping));
     }
 }

@@ -22,7 +22,7 @@ use crate::client::error::Error;
 use crate::client::worker_protocol;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
-    Ask, Interruption, Overtime, Profile, Source, StopReport, WorkerProtocol,
+    CallTag, Interruption, JobSource, Overtime, Profile, StopReport, WorkerProtocol,
 };
 use crate::jobs::job::{Verdict, attempt};
 use crate::jobs::resources::Usage;
@@ -36,7 +36,7 @@ use crate::worker::job_variables;
 use crate::worker::supervisor::guard_watchdog::GuardWatchdog;
 use crate::worker::supervisor::probation::{DEATHS_MIN, Probation, Probations};
 use crate::worker::supervisor::saved_reports::SavedReports;
-use crate::worker::supervisor::signalled_commands::Signalled;
+use crate::worker::supervisor::signalled_commands::GuardSignals;
 use crate::worker::supervisor::spawn_backoff::SpawnBackoff;
 
 /// The guard must have killed a command this long after the command's lease expired. The guard may
@@ -50,7 +50,7 @@ const NO_LEASE: Moment = Moment(0);
 #[derive(Debug)]
 pub(crate) enum Input {
     /// The result of a call.
-    Answer(Ask, Result<Reply, Error>),
+    Response(CallTag, Result<Reply, Error>),
     /// A notice from the node's replica.
     Notice(Notice),
     Guard(Event),
@@ -72,12 +72,12 @@ pub(crate) enum Input {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most actions are orders and calls")]
 pub(crate) enum Action {
-    /// Make this call, and respond with [`Input::Answer`].
-    Call { ask: Ask, request: Request, timeout: Duration },
+    /// Make this call, and respond with [`Input::Response`].
+    Call { tag: CallTag, request: Request, timeout: Duration },
     /// Send this order to the guard.
     Order(Order),
     /// Send this order to the guard, in sequence with the other orders.
-    Prolong(Prolong),
+    ExtendLease(Prolong),
     /// Kill these commands without the guard's help, and respond with [`Input::CommandsKilled`].
     /// Each command has its pid, if the guard has reported it.
     KillCommands(Vec<(Fence, Option<u32>)>),
@@ -86,7 +86,7 @@ pub(crate) enum Action {
     /// Kill the guard, and respond with [`Input::GuardGone`] once all its processes are gone.
     KillGuard,
     /// Replace the reports saved for the next process.
-    Keep(Option<SavedReports>),
+    SaveReports(Option<SavedReports>),
 }
 
 /// An attempt that has a slot.
@@ -110,7 +110,7 @@ impl SupervisedAttempt {
 
     /// Returns `None` unless the attempt is leased.
     fn overtime(&self) -> Option<Overtime> {
-        Overtime::of(self.lease_ms, self.kill_after_ms)
+        Overtime::new(self.lease_ms, self.kill_after_ms)
     }
 }
 
@@ -120,7 +120,7 @@ enum Stage {
     Pending(Box<Start>),
     Running,
     /// The guard was ordered to kill the command.
-    Ending,
+    Stopping,
     /// The worker has killed the command, because the guard was too slow.
     Killed {
         is_gone: bool,
@@ -152,9 +152,9 @@ pub(crate) struct Supervisor {
     /// After a lease expires, the guard must kill the affected commands by this deadline. Otherwise
     /// the worker kills the guard, or only those commands.
     lapse_deadline: Option<Moment>,
-    fitness: SpawnBackoff,
-    signalled: Signalled,
-    trials: Probations,
+    spawn_backoff: SpawnBackoff,
+    signalled: GuardSignals,
+    probations: Probations,
     /// The history of worker deaths for each job that has no slot yet.
     deaths: BTreeMap<Fence, Deaths>,
     /// The jobs that were running when a guard last stopped responding.
@@ -163,12 +163,12 @@ pub(crate) struct Supervisor {
     last_start: Moment,
     /// Whether the previous process's saved reports are still on disk.
     has_inherited: bool,
-    stop: Option<shutdown::Stop>,
+    stop: Option<shutdown::Shutdown>,
     /// The incarnations and attempts in the reports that this process last saved.
     saved: Option<(Vec<Incarnation>, BTreeSet<Fence>)>,
     /// The guard must exit by this deadline, which is set once the protocol has stopped.
-    closing: Option<Moment>,
-    stepped: Moment,
+    guard_exit_deadline: Option<Moment>,
+    stepped_at: Moment,
     actions: Vec<Action>,
 }
 
@@ -194,7 +194,7 @@ impl Supervisor {
         }
         Self {
             protocol,
-            overrun: if source == Source::Replica { Duration::ZERO } else { Duration::MAX },
+            overrun: if source == JobSource::Replica { Duration::ZERO } else { Duration::MAX },
             exec,
             attempts: BTreeMap::new(),
             pending: BTreeSet::new(),
@@ -202,31 +202,31 @@ impl Supervisor {
             lease: None,
             guard_lease: Moment(0),
             lapse_deadline: None,
-            fitness: SpawnBackoff::default(),
-            signalled: Signalled::default(),
-            trials: Probations::default(),
+            spawn_backoff: SpawnBackoff::default(),
+            signalled: GuardSignals::default(),
+            probations: Probations::default(),
             deaths: BTreeMap::new(),
             stalled_with: BTreeSet::new(),
             last_start: Moment(0),
             has_inherited,
             stop: None,
             saved: None,
-            closing: None,
-            stepped: now,
+            guard_exit_deadline: None,
+            stepped_at: now,
             actions: Vec::new(),
         }
     }
 
     pub(crate) fn handle_input(&mut self, input: Input, now: Moment) {
         match input {
-            Input::Answer(ask, answer) => self.protocol.on_response(ask, answer, now),
-            Input::Notice(notice) => self.follow(notice, now),
+            Input::Response(tag, answer) => self.protocol.on_response(tag, answer, now),
+            Input::Notice(notice) => self.apply_notice(notice, now),
             Input::Guard(event) => self.handle_guard_event(event, now),
-            Input::Measured(fence, usage) => self.protocol.measured(fence, usage),
-            Input::NotStarted(fence, verdict) => self.ended(fence, verdict, now),
-            Input::GuardStarted => self.guard.started(now),
-            Input::CommandsKilled(fences) => self.commands_killed(&fences),
-            Input::GuardGone(how) => self.lose_guard(&how, now),
+            Input::Measured(fence, usage) => self.protocol.record_usage(fence, usage),
+            Input::NotStarted(fence, verdict) => self.on_exited(fence, verdict, now),
+            Input::GuardStarted => self.guard.on_started(now),
+            Input::CommandsKilled(fences) => self.on_commands_killed(&fences),
+            Input::GuardGone(how) => self.on_guard_lost(&how, now),
             Input::Stop(grace) => self.stop(grace, now),
         }
     }
@@ -234,19 +234,19 @@ impl Supervisor {
     /// Returns the next actions. Call this method at startup, after inputs, and at
     /// [`Supervisor::wake_at`].
     pub(crate) fn step(&mut self, now: Moment) -> Vec<Action> {
-        self.stepped = now;
-        if self.closing.is_none() {
-            self.fitness.handle_timers(now);
-            self.settle_signalled(now);
-            self.interrupt(now);
+        self.stepped_at = now;
+        if self.guard_exit_deadline.is_none() {
+            self.spawn_backoff.handle_timers(now);
+            self.resolve_signalled(now);
+            self.signal_due_commands(now);
             self.return_killed(now);
-            while self.follow_protocol(now) {}
-            self.pass_lease(now);
+            while self.step_protocol(now) {}
+            self.sync_lease(now);
             self.watch_guard(now);
             self.start_pending(now);
             self.save_changes();
         }
-        self.close(now);
+        self.stop_guard(now);
         std::mem::take(&mut self.actions)
     }
 
@@ -254,27 +254,27 @@ impl Supervisor {
     pub(crate) fn wake_at(&self) -> Moment {
         let attempts = self.attempts.values().map(|attempt| match attempt.stage {
             Stage::Signalled(_, until) => Some(until),
-            Stage::Running => self.stop.map(|stop| stop.signals(attempt.kill_after()).0),
-            Stage::Ending => attempt.overdue_at,
+            Stage::Running => self.stop.map(|stop| stop.signal_times(attempt.kill_after()).0),
+            Stage::Stopping => attempt.overdue_at,
             Stage::Pending(_) | Stage::Killed { .. } => None,
         });
         let others = [
             Some(self.protocol.wake_at()),
             self.guard.wake_at(self.attempts.is_empty()),
             self.lapse_deadline,
-            self.fitness.wake_at(),
-            self.trials.now.as_ref().map(Probation::wake_at),
-            self.closing,
+            self.spawn_backoff.wake_at(),
+            self.probations.current.as_ref().map(Probation::wake_at),
+            self.guard_exit_deadline,
         ];
         let all = attempts.chain(others).flatten();
-        all.filter(|at| *at > self.stepped).min().unwrap_or(Moment::NEVER)
+        all.filter(|at| *at > self.stepped_at).min().unwrap_or(Moment::NEVER)
     }
 
     /// Returns the final report once the worker has stopped. The guard must also have exited or
     /// timed out.
     pub(crate) fn stop_report(&self) -> Option<StopReport> {
         let has_guard = self.guard.is_up() || self.guard.is_killed();
-        self.closing.filter(|end| !has_guard || *end <= self.stepped)?;
+        self.guard_exit_deadline.filter(|end| !has_guard || *end <= self.stepped_at)?;
         self.protocol.stop_report()
     }
 
@@ -283,15 +283,15 @@ impl Supervisor {
     }
 
     /// Returns the number of occupied slots.
-    pub(crate) fn running(&self) -> usize {
+    pub(crate) fn occupied_slots(&self) -> usize {
         self.attempts.len()
     }
 
     /// Applies a notice from the replica. Jobs for another incarnation are ignored, but a
     /// withdrawal applies to an adopted attempt too.
-    fn follow(&mut self, notice: Notice, now: Moment) {
+    fn apply_notice(&mut self, notice: Notice, now: Moment) {
         match notice {
-            Notice::Leader => self.protocol.leader_changed(now),
+            Notice::Leader => self.protocol.on_leader_changed(now),
             Notice::Begin { incarnation, .. } | Notice::Held { incarnation, .. }
                 if incarnation != self.protocol.incarnation() => {}
             Notice::Begin { assignment, deaths, .. } => {
@@ -323,13 +323,13 @@ impl Supervisor {
 
     /// Steps the protocol. Returns whether any attempt changed. If so, the protocol needs another
     /// step.
-    fn follow_protocol(&mut self, now: Moment) -> bool {
+    fn step_protocol(&mut self, now: Moment) -> bool {
         let is_unable = self.stop.is_some()
             || self.guard.is_crash_looping()
-            || self.fitness.is_unfit()
+            || self.spawn_backoff.is_paused()
             || (self.guard.is_slow() && self.must_spare_guard(now));
-        self.trials.handle_timers(now, |fence| self.attempts.contains_key(&fence));
-        let apart = self.trials.now.map(|probation| probation.fence);
+        self.probations.handle_timers(now, |fence| self.attempts.contains_key(&fence));
+        let apart = self.probations.current.map(|probation| probation.fence);
         let is_paused = is_unable || apart.is_some();
         if is_paused {
             let refused = self.pending.iter().copied().filter(|it| is_unable || Some(*it) != apart);
@@ -337,17 +337,19 @@ impl Supervisor {
                 self.return_unstarted(fence, "its worker was not accepting jobs");
             }
         }
-        self.protocol.pause(is_paused);
+        self.protocol.set_paused(is_paused);
         let mut has_changed = false;
         for order in self.protocol.step(now) {
-            has_changed |= !matches!(order, worker_protocol::Order::Call { .. });
+            has_changed |= !matches!(order, worker_protocol::DriverAction::Call { .. });
             match order {
-                worker_protocol::Order::Call { ask, request, timeout } => {
-                    self.actions.push(Action::Call { ask, request, timeout });
+                worker_protocol::DriverAction::Call { tag, request, timeout } => {
+                    self.actions.push(Action::Call { tag, request, timeout });
                 }
-                worker_protocol::Order::Start(assignment) => self.admit(assignment, now),
-                worker_protocol::Order::Prolong(fence, lease_ms) => self.prolong(fence, lease_ms),
-                worker_protocol::Order::Abandon(fence, why) => self.abandon(fence, why, now),
+                worker_protocol::DriverAction::Start(assignment) => self.admit(assignment, now),
+                worker_protocol::DriverAction::ExtendLease(fence, lease_ms) => {
+                    self.extend_lease(fence, lease_ms)
+                }
+                worker_protocol::DriverAction::Abandon(fence, why) => self.abandon(fence, why, now),
             }
         }
         // Drop the entries of jobs that are no longer waiting for a slot.
@@ -361,11 +363,13 @@ impl Supervisor {
         let (job, fence) = (assignment.id, assignment.fence);
         let Some(mut start) = Start::for_attempt(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
-            return self.protocol.ended(fence, Verdict::failed(error.into()), now);
+            return self.protocol.on_finished(fence, Verdict::failed(error.into()), now);
         };
         job_variables::hide_devices(&mut start.variables, self.protocol.resources());
-        if let Some(deaths) = self.deaths.remove(&fence).filter(|_| self.trials.now.is_none()) {
-            self.trials.now = Probation::of(fence, deaths, self.last_start, now);
+        if let Some(deaths) =
+            self.deaths.remove(&fence).filter(|_| self.probations.current.is_none())
+        {
+            self.probations.current = Probation::for_job(fence, deaths, self.last_start, now);
         }
         let attempt = SupervisedAttempt {
             job,
@@ -384,7 +388,7 @@ impl Supervisor {
             return;
         }
         // While a job is on probation, no other job is pending.
-        match &mut self.trials.now {
+        match &mut self.probations.current {
             Some(probation) if probation.is_due(now) => probation.begin(now),
             Some(_) => return,
             None => {}
@@ -394,7 +398,7 @@ impl Supervisor {
             let attempt = self.attempts.get_mut(&fence).expect("a pending attempt has a slot");
             if let Stage::Pending(start) = std::mem::replace(&mut attempt.stage, Stage::Running) {
                 let lease_ms = attempt.lease_ms;
-                self.order(Order::Start(Start { lease_ms, ..*start }));
+                self.send_order(Order::Start(Start { lease_ms, ..*start }));
             }
         }
     }
@@ -407,7 +411,7 @@ impl Supervisor {
             Stage::Pending(_) => return self.return_unstarted(fence, "its worker gave it up"),
             Stage::Signalled(..) => return self.return_interrupted(fence, None),
             Stage::Killed { .. } => return,
-            Stage::Running | Stage::Ending => attempt.stage = Stage::Ending,
+            Stage::Running | Stage::Stopping => attempt.stage = Stage::Stopping,
         }
         let kill_at = self.protocol.kill_at(fence);
         let left = kill_at.map(|at| at.since(now));
@@ -421,8 +425,8 @@ impl Supervisor {
         attempt.overdue_at =
             kill_at.filter(|_| is_leased).map(|at| at.max(now).after(LAPSE_TIMEOUT));
         // Without a lease, `KillAll` covers every other command.
-        if is_leased || self.protocol.lease().is_some() {
-            self.order(Order::Kill { fence, grace });
+        if is_leased || self.protocol.lease_deadline().is_some() {
+            self.send_order(Order::Kill { fence, grace });
         }
     }
 
@@ -430,7 +434,7 @@ impl Supervisor {
     fn return_unstarted(&mut self, fence: Fence, why: &str) {
         self.attempts.remove(&fence);
         self.pending.remove(&fence);
-        self.protocol.unstarted(fence, why);
+        self.protocol.on_not_started(fence, why);
     }
 
     /// Frees the slot of a command that was stopped, and returns its job. `output` is the verdict
@@ -440,18 +444,18 @@ impl Supervisor {
         // If the protocol abandoned the attempt, it knows the reason better.
         let (why, output) = match attempt.stage {
             Stage::Signalled(verdict, _) => (Interruption::WorkerStopped, Some(verdict)),
-            Stage::Ending => (Interruption::WorkerStopped, output),
+            Stage::Stopping => (Interruption::WorkerStopped, output),
             Stage::Running if output.is_some() => (Interruption::LeaseExpired, output),
             Stage::Running | Stage::Pending(_) | Stage::Killed { .. } => {
                 (Interruption::GuardFailed, output)
             }
         };
-        self.protocol.interrupted(fence, why, output);
+        self.protocol.on_interrupted(fence, why, output);
     }
 
     /// Sends an order to the guard. If there is no guard, its commands are gone and no order is
     /// needed.
-    fn order(&mut self, order: Order) {
+    fn send_order(&mut self, order: Order) {
         if self.guard.is_up() {
             self.actions.push(Action::Order(order));
         }

@@ -37,7 +37,7 @@ impl Probation {
     /// Puts a job on probation if enough workers have died while running it. The job starts at
     /// least `ISOLATION_MIN` after the worker's previous job started (`last_begun`). The previous
     /// job can then be ruled out as the cause of a crash.
-    pub(in crate::worker) fn of(
+    pub(in crate::worker) fn for_job(
         fence: Fence,
         deaths: Deaths,
         last_begun: Moment,
@@ -63,7 +63,7 @@ impl Probation {
         self.until.is_some()
     }
 
-    pub(super) fn is_over(&self, now: Moment) -> bool {
+    pub(super) fn has_ended(&self, now: Moment) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
@@ -78,7 +78,7 @@ type Held = Vec<(JobId, Fence)>;
 /// A worker's current probation, and the jobs that have passed probation.
 #[derive(Debug, Default)]
 pub(in crate::worker) struct Probations {
-    pub(in crate::worker) now: Option<Probation>,
+    pub(in crate::worker) current: Option<Probation>,
     /// Running jobs that have passed probation. Bounded by the slots.
     cleared: BTreeSet<Fence>,
 }
@@ -90,15 +90,15 @@ impl Probations {
         now: Moment,
         is_here: impl Fn(Fence) -> bool,
     ) {
-        self.cleared.extend(self.now.filter(|it| it.is_over(now)).map(|it| it.fence));
-        self.now = self.now.filter(|it| !it.is_over(now) && is_here(it.fence));
+        self.cleared.extend(self.current.filter(|it| it.has_ended(now)).map(|it| it.fence));
+        self.current = self.current.filter(|it| !it.has_ended(now) && is_here(it.fence));
         self.cleared.retain(|fence| is_here(*fence));
     }
 
     /// Returns the jobs that may have killed their guard. If a job is on probation, it is the only
     /// suspect. Otherwise every job that has not passed probation is a suspect.
     pub(super) fn suspects(&self, died: Held) -> Held {
-        let on_trial = self.now.filter(Probation::has_begun).map(|it| it.fence);
+        let on_trial = self.current.filter(Probation::has_begun).map(|it| it.fence);
         let is_suspect = |job: &(JobId, Fence)| match on_trial {
             Some(fence) => job.1 == fence,
             None => !self.cleared.contains(&job.1),
@@ -121,10 +121,10 @@ mod tests {
         let all = || vec![job(1), job(2), job(3)];
         let mut trials = Probations::default();
         assert_eq!(trials.suspects(all()), all(), "nobody can tell");
-        trials.now =
-            Probation::of(Fence(1), Deaths { count: 2, longest_ms: 0 }, Moment(0), Moment(0));
+        trials.current =
+            Probation::for_job(Fence(1), Deaths { count: 2, longest_ms: 0 }, Moment(0), Moment(0));
         assert_eq!(trials.suspects(all()), all(), "it had not begun");
-        trials.now.as_mut().unwrap().begin(Moment(0));
+        trials.current.as_mut().unwrap().begin(Moment(0));
         assert_eq!(trials.suspects(all()), [job(1)]);
         trials.handle_timers(Moment(0).after(ISOLATION_MIN), |_| true);
         assert_eq!(trials.suspects(all()), [job(2), job(3)]);
@@ -137,7 +137,7 @@ mod tests {
     fn job_is_apart_until_it_has_outlived_the_attempts_before() {
         let now = Moment(100_000);
         let of = |count, longest_ms, last_begun| {
-            Probation::of(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)
+            Probation::for_job(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)
         };
         assert_eq!((of(0, 0, 0), of(1, 60_000, 0)), (None, None));
         for (lived, isolation) in [(100, 5_000), (20_000, 30_000), (3_600_000, 60_000)] {
@@ -148,8 +148,8 @@ mod tests {
             probation.begin(due);
             assert!(!probation.is_due(due), "it begins once");
             let end = Moment(due.0 + isolation);
-            assert_eq!((probation.wake_at(), probation.is_over(Moment(end.0 - 1))), (end, false));
-            assert!(probation.is_over(end));
+            assert_eq!((probation.wake_at(), probation.has_ended(Moment(end.0 - 1))), (end, false));
+            assert!(probation.has_ended(end));
         }
         let behind = of(2, 0, now.0).unwrap();
         assert_eq!(

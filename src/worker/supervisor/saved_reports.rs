@@ -141,7 +141,7 @@ mod tests {
     use crate::jobs::output_layout::Layout;
     use crate::types::{Fence, JobId};
 
-    fn parting() -> SavedReports {
+    fn sample_reports() -> SavedReports {
         let verdict = Verdict {
             completed: true,
             exit_code: Some(0),
@@ -156,7 +156,7 @@ mod tests {
         SavedReports::new(&[Incarnation(6), Incarnation(7)], vec![update], returns).unwrap()
     }
 
-    fn folder(name: &str) -> std::path::PathBuf {
+    fn temp_dir(name: &str) -> std::path::PathBuf {
         let folder = std::env::temp_dir().join(format!("raftq-{name}-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         folder
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn saved_reports_persist_until_removed() {
-        let dir = folder("parting");
+        let dir = temp_dir("parting");
         assert_eq!(read(&dir), None);
-        write(&dir, &parting()).unwrap();
-        assert_eq!(read(&dir), Some(parting()));
+        write(&dir, &sample_reports()).unwrap();
+        assert_eq!(read(&dir), Some(sample_reports()));
         remove(&dir).unwrap();
         remove(&dir).unwrap();
         assert_eq!(read(&dir), None);
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn many_large_results_are_read_whole() {
-        let (dir, mut saved) = (folder("parting-large"), parting());
+        let (dir, mut saved) = (temp_dir("parting-large"), sample_reports());
         saved.reports[0].verdict.output = vec![b'x'; 1 << 20].into();
         saved.reports = vec![saved.reports[0].clone(); 65];
         write(&dir, &saved).unwrap();
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn corrupt_saved_reports_are_ignored() {
-        let dir = folder("parting-damaged");
-        write(&dir, &parting()).unwrap();
+        let dir = temp_dir("parting-damaged");
+        write(&dir, &sample_reports()).unwrap();
         let whole = fs::read(dir.join(NAME)).unwrap();
         for place in 0..whole.len() {
             fs::write(dir.join(NAME), &whole[..place]).unwrap();

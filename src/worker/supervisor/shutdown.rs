@@ -12,7 +12,7 @@ use crate::worker::supervisor::{Action, Stage, Supervisor};
 const CLEANUP_MIN: Duration = Duration::from_millis(500);
 
 /// If cleanup is part of the grace period, a tenth is reserved for releasing jobs, at most 1 s.
-const RELEASE_PART: u32 = 10;
+const RELEASE_DIVISOR: u32 = 10;
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long commands may take to exit after `SIGKILL`.
@@ -21,28 +21,28 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The worker waits this long for the guard to exit. It then kills the guard and waits equally long
 /// again. Each wait is slightly longer than the guard should need. Processes that survive both
 /// waits are left running.
-const GUARD_TIME: Duration = Duration::from_secs(3);
+const GUARD_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stop {
-    began: Moment,
+pub(super) struct Shutdown {
+    started_at: Moment,
     grace: Duration,
     overrun: Duration,
 }
 
-impl Stop {
+impl Shutdown {
     /// Returns the times at which a command gets `SIGTERM` and `SIGKILL`. `kill_after` is the job's
     /// setting.
-    pub(super) fn signals(self, kill_after: Option<Duration>) -> (Moment, Moment) {
+    pub(super) fn signal_times(self, kill_after: Option<Duration>) -> (Moment, Moment) {
         let wanted = kill_after.unwrap_or(KILL_GRACE);
         if !self.overrun.is_zero() && wanted <= self.overrun {
-            let term = self.began.after(self.grace);
+            let term = self.started_at.after(self.grace);
             return (term, term.after(wanted));
         }
-        let all = self.grace - (self.grace / RELEASE_PART).min(RELEASE_TIME_MAX);
+        let all = self.grace - (self.grace / RELEASE_DIVISOR).min(RELEASE_TIME_MAX);
         let all = all.max(CLEANUP_MIN).max(self.overrun);
         let cleanup = kill_after.unwrap_or((self.grace / 2).clamp(CLEANUP_MIN, KILL_GRACE));
-        (self.began.after(all.saturating_sub(cleanup)), self.began.after(all))
+        (self.started_at.after(all.saturating_sub(cleanup)), self.started_at.after(all))
     }
 }
 
@@ -58,8 +58,8 @@ impl Supervisor {
         if self.stop.is_some() {
             return;
         }
-        let stop = Stop { began: now, grace, overrun: self.overrun };
-        let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after()).1).max();
+        let stop = Shutdown { started_at: now, grace, overrun: self.overrun };
+        let last_kill = self.attempts.values().map(|it| stop.signal_times(it.kill_after()).1).max();
         self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(EXIT_TIMEOUT));
         self.stop = Some(stop);
     }
@@ -70,20 +70,21 @@ impl Supervisor {
         if self.stop.is_none() {
             return;
         }
-        let current = Some((self.protocol.still_registered(), self.protocol.unreported_fences()));
+        let current =
+            Some((self.protocol.registered_incarnations(), self.protocol.unreported_fences()));
         if self.saved != current {
             self.saved = current;
-            self.actions.push(Action::Keep(self.parting()));
+            self.actions.push(Action::SaveReports(self.reports_to_save()));
         }
     }
 
     /// Signals the commands whose time is up. The worker releases each job when its command exits.
-    pub(super) fn interrupt(&mut self, now: Moment) {
+    pub(super) fn signal_due_commands(&mut self, now: Moment) {
         let Some(stop) = self.stop.filter(|_| self.guard.is_up()) else { return };
         for (fence, attempt) in &mut self.attempts {
-            let (term, kill) = stop.signals(attempt.kill_after());
+            let (term, kill) = stop.signal_times(attempt.kill_after());
             if matches!(attempt.stage, Stage::Running) && term <= now {
-                attempt.stage = Stage::Ending;
+                attempt.stage = Stage::Stopping;
                 let order = Order::Kill { fence: *fence, grace: kill.since(now) };
                 self.actions.push(Action::Order(order));
             }
@@ -91,31 +92,31 @@ impl Supervisor {
     }
 
     /// Stops the guard once the protocol has stopped.
-    pub(super) fn close(&mut self, now: Moment) {
-        match self.closing {
+    pub(super) fn stop_guard(&mut self, now: Moment) {
+        match self.guard_exit_deadline {
             None if self.protocol.stop_report().is_some() => {
-                let parting = self.parting();
+                let parting = self.reports_to_save();
                 if let Some(parting) = parting.as_ref().filter(|_| self.stop.is_some()) {
                     let count = parting.count();
                     log::info!(
                         "no leader acknowledged the shutdown; {count} results are unreported"
                     );
                 }
-                self.actions.push(Action::Keep(parting));
-                self.order(Order::Stop);
+                self.actions.push(Action::SaveReports(parting));
+                self.send_order(Order::Stop);
             }
             Some(end) if end <= now && self.guard.is_up() => self.kill_guard(),
             Some(_) | None => return,
         }
-        self.closing = Some(now.after(GUARD_TIME));
+        self.guard_exit_deadline = Some(now.after(GUARD_EXIT_TIMEOUT));
     }
 
-    fn parting(&self) -> Option<SavedReports> {
+    fn reports_to_save(&self) -> Option<SavedReports> {
         let protocol = &self.protocol;
         SavedReports::new(
-            &protocol.still_registered(),
-            protocol.unreported(),
-            protocol.unreturned(),
+            &protocol.registered_incarnations(),
+            protocol.unreported_results(),
+            protocol.unreported_returns(),
         )
     }
 }
@@ -127,15 +128,19 @@ mod tests {
     #[test]
     fn long_cleanup_starts_early_unless_the_stop_may_overrun() {
         let (node, managed) = (Duration::ZERO, Duration::MAX);
-        assert_eq!(signals(node, 10_000, None), (4000, 9000));
-        assert_eq!(signals(node, 10_000, Some(0)), (9000, 9000));
-        assert_eq!(signals(node, 10_000, Some(8000)), (1000, 9000));
-        assert_eq!(signals(node, 10_000, Some(60_000)), (0, 9000), "the grace is the bound");
-        assert_eq!(signals(node, 0, None), (0, 500));
-        assert_eq!(signals(managed, 10_000, None), (10_000, 15_000));
-        assert_eq!(signals(managed, 10_000, Some(60_000)), (10_000, 70_000));
-        assert_eq!(signals(KILL_GRACE, 10_000, None), (10_000, 15_000));
-        assert_eq!(signals(KILL_GRACE, 30_000, Some(120_000)), (0, 29_000));
+        assert_eq!(signal_times_ms(node, 10_000, None), (4000, 9000));
+        assert_eq!(signal_times_ms(node, 10_000, Some(0)), (9000, 9000));
+        assert_eq!(signal_times_ms(node, 10_000, Some(8000)), (1000, 9000));
+        assert_eq!(
+            signal_times_ms(node, 10_000, Some(60_000)),
+            (0, 9000),
+            "the grace is the bound"
+        );
+        assert_eq!(signal_times_ms(node, 0, None), (0, 500));
+        assert_eq!(signal_times_ms(managed, 10_000, None), (10_000, 15_000));
+        assert_eq!(signal_times_ms(managed, 10_000, Some(60_000)), (10_000, 70_000));
+        assert_eq!(signal_times_ms(KILL_GRACE, 10_000, None), (10_000, 15_000));
+        assert_eq!(signal_times_ms(KILL_GRACE, 30_000, Some(120_000)), (0, 29_000));
     }
 
     #[test]
@@ -145,7 +150,7 @@ mod tests {
                 let mut previous_ms = 0;
                 for kill_after_ms in [0, 1, 499, 5000, 5001, 9000, 120_000, 3_600_000] {
                     let overrun = Duration::from_millis(overrun_ms);
-                    let (term, kill) = signals(overrun, grace_ms, Some(kill_after_ms));
+                    let (term, kill) = signal_times_ms(overrun, grace_ms, Some(kill_after_ms));
                     assert!(kill <= (grace_ms + overrun_ms).max(500));
                     assert!((previous_ms..=kill_after_ms).contains(&(kill - term)));
                     previous_ms = kill - term;
@@ -154,9 +159,10 @@ mod tests {
         }
     }
 
-    fn signals(overrun: Duration, grace_ms: u64, kill_after_ms: Option<u64>) -> (u64, u64) {
-        let stop = Stop { began: Moment(0), grace: Duration::from_millis(grace_ms), overrun };
-        let (term, kill) = stop.signals(kill_after_ms.map(Duration::from_millis));
+    fn signal_times_ms(overrun: Duration, grace_ms: u64, kill_after_ms: Option<u64>) -> (u64, u64) {
+        let stop =
+            Shutdown { started_at: Moment(0), grace: Duration::from_millis(grace_ms), overrun };
+        let (term, kill) = stop.signal_times(kill_after_ms.map(Duration::from_millis));
         (term.0, kill.0)
     }
 }

@@ -18,21 +18,21 @@ const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// Tracks external signals to the guard.
 #[derive(Debug, Default)]
-pub(in crate::worker) struct Signalled {
+pub(in crate::worker) struct GuardSignals {
     /// When the guard last received a stop signal. The guard does not exit on such a signal,
     /// because only the node may stop it.
     guard_at: Option<Moment>,
 }
 
-impl Signalled {
-    pub(in crate::worker) fn guard(&mut self, now: Moment) {
+impl GuardSignals {
+    pub(in crate::worker) fn record_guard_signal(&mut self, now: Moment) {
         self.guard_at = Some(now);
     }
 
     /// Returns whether this failure may have been caused by a node shutdown. If so, the attempt
     /// should not count as a failure. If the guard was signalled, any failure may be due to the
     /// shutdown. A command can catch the signal and exit with any code.
-    pub(super) fn explains(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
+    pub(super) fn explains_failure(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
         let with_the_guard =
             self.guard_at.is_some_and(|at| stopping || now.since(at) < STOP_SIGNAL_WAIT);
         // The guard also signals commands that time out, so their exits can look the same.
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::jobs::output_layout::Layout;
 
-    fn failed(exit_code: Option<i32>, error: &str) -> Verdict {
+    fn failed_verdict(exit_code: Option<i32>, error: &str) -> Verdict {
         let output = bytes::Bytes::new();
         Verdict {
             completed: false,
@@ -92,22 +92,26 @@ mod tests {
             (Some(15), "exited with code 15", false),
             (Some(1), "exited with code 1", false),
         ] {
-            assert_eq!(was_asked_to_end(&failed(exit_code, error)), asked, "{error}");
+            assert_eq!(was_asked_to_end(&failed_verdict(exit_code, error)), asked, "{error}");
         }
     }
 
     #[test]
     fn any_failure_beside_a_signalled_guard_may_be_a_cleanup() {
-        let mut signalled = Signalled::default();
-        let (now, tidied) = (Moment(10_000), failed(Some(1), "exited with code 1"));
-        assert!(!signalled.explains(&tidied, true, now));
-        signalled.guard(now);
-        assert!(signalled.explains(&tidied, false, now));
+        let mut signalled = GuardSignals::default();
+        let (now, tidied) = (Moment(10_000), failed_verdict(Some(1), "exited with code 1"));
+        assert!(!signalled.explains_failure(&tidied, true, now));
+        signalled.record_guard_signal(now);
+        assert!(signalled.explains_failure(&tidied, false, now));
         let later = now.after(STOP_SIGNAL_WAIT);
-        assert!(!signalled.explains(&tidied, false, later), "the node was not meant");
-        assert!(signalled.explains(&tidied, true, later));
-        assert!(!signalled.explains(&failed(Some(143), "timed out after 2s"), true, now));
+        assert!(!signalled.explains_failure(&tidied, false, later), "the node was not meant");
+        assert!(signalled.explains_failure(&tidied, true, later));
+        assert!(!signalled.explains_failure(
+            &failed_verdict(Some(143), "timed out after 2s"),
+            true,
+            now
+        ));
         let whole = Verdict { completed: true, exit_code: Some(0), error: None, ..tidied };
-        assert!(!signalled.explains(&whole, true, now));
+        assert!(!signalled.explains_failure(&whole, true, now));
     }
 }

@@ -11,7 +11,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(in crate::worker) struct SpawnBackoff {
-    unfit_until: Option<Moment>,
+    paused_until: Option<Moment>,
     /// Consecutive pauses. A successful start resets the count.
     pauses: u32,
 }
@@ -19,35 +19,35 @@ pub(in crate::worker) struct SpawnBackoff {
 impl SpawnBackoff {
     /// Records a failed start. Returns the length of the new pause, or `None` if the worker is
     /// already paused.
-    pub(in crate::worker) fn failed(&mut self, now: Moment) -> Option<Duration> {
-        if self.unfit_until.is_some() {
+    pub(in crate::worker) fn on_failure(&mut self, now: Moment) -> Option<Duration> {
+        if self.paused_until.is_some() {
             return None;
         }
         let pause = PAUSE_MIN.saturating_mul(1 << self.pauses.min(10)).min(PAUSE_MAX);
         self.pauses = self.pauses.saturating_add(1);
-        self.unfit_until = Some(now.after(pause));
+        self.paused_until = Some(now.after(pause));
         Some(pause)
     }
 
     /// Records a successful start.
-    pub(super) fn began(&mut self) {
-        if self.unfit_until.is_none() {
+    pub(super) fn on_success(&mut self) {
+        if self.paused_until.is_none() {
             self.pauses = 0;
         }
     }
 
     /// Clears an expired pause.
     pub(in crate::worker) fn handle_timers(&mut self, now: Moment) {
-        self.unfit_until = self.unfit_until.filter(|until| *until > now);
+        self.paused_until = self.paused_until.filter(|until| *until > now);
     }
 
     /// Returns whether the worker is paused.
-    pub(super) fn is_unfit(&self) -> bool {
-        self.unfit_until.is_some()
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused_until.is_some()
     }
 
     pub(in crate::worker) fn wake_at(&self) -> Option<Moment> {
-        self.unfit_until
+        self.paused_until
     }
 }
 
@@ -60,17 +60,17 @@ mod tests {
         let (mut fitness, mut now) = (SpawnBackoff::default(), Moment(0));
         let mut pauses = Vec::new();
         for _ in 0..7 {
-            let pause = fitness.failed(now).unwrap();
-            assert_eq!(fitness.failed(now), None, "its neighbour fails for the same want");
-            fitness.began();
-            assert!(fitness.is_unfit(), "what began before says nothing of now");
+            let pause = fitness.on_failure(now).unwrap();
+            assert_eq!(fitness.on_failure(now), None, "its neighbour fails for the same want");
+            fitness.on_success();
+            assert!(fitness.is_paused(), "what began before says nothing of now");
             now = now.after(pause);
             fitness.handle_timers(now);
-            assert!(!fitness.is_unfit());
+            assert!(!fitness.is_paused());
             pauses.push(pause.as_secs());
         }
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-        fitness.began();
-        assert_eq!(fitness.failed(now), Some(PAUSE_MIN));
+        fitness.on_success();
+        assert_eq!(fitness.on_failure(now), Some(PAUSE_MIN));
     }
 }

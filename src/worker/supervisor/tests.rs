@@ -1,7 +1,7 @@
 //! Tests of the supervisor's exact timing, with a scripted clock.
 
 use super::*;
-use crate::client::worker_protocol::{Runs, Timing};
+use crate::client::worker_protocol::{RunnerKind, Timing};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Assignment;
@@ -13,17 +13,21 @@ use crate::jobs::resources::{Resources, Selection};
 use crate::types::{QueueName, Term, WorkerId};
 
 /// A worker that registered at time 0 and has started a command.
-fn working(source: Source) -> Supervisor {
+fn busy_worker(source: JobSource) -> Supervisor {
     with_leases(source, &[None])
 }
 
 /// A worker that registered at time 0 and has started commands with these leases. Their fences
 /// count from 7.
-fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
-    registered(source, leases, adopted())
+fn with_leases(source: JobSource, leases: &[Option<u64>]) -> Supervisor {
+    registered_worker(source, leases, adoption_reply())
 }
 
-fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error>) -> Supervisor {
+fn registered_worker(
+    source: JobSource,
+    leases: &[Option<u64>],
+    reply: Result<Reply, Error>,
+) -> Supervisor {
     let profile = Profile {
         resources: Resources::default(),
         selection: Selection::default(),
@@ -32,14 +36,14 @@ fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error
         tags: Tags::default(),
         slots: 2,
         source,
-        runs: Runs::Commands,
+        runs: RunnerKind::Commands,
         timing: Timing::default(),
         process: Some(ProcessSecret([1; 16])),
     };
     let (incarnation, now) = (Incarnation(1), Moment(0));
     let mut worker = Supervisor::new(profile, None, incarnation, None, 1, now);
     worker.step(now);
-    worker.handle_input(Input::Answer(Ask::Register { incarnation, sent: now }, reply), now);
+    worker.handle_input(Input::Response(CallTag::Register { incarnation, sent: now }, reply), now);
     for (number, lease_ms) in (7..).zip(leases) {
         let mut setup = Setup::default();
         setup.job.lease_ms = *lease_ms;
@@ -64,17 +68,17 @@ fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error
     worker
 }
 
-fn adopted() -> Result<Reply, Error> {
+fn adoption_reply() -> Result<Reply, Error> {
     Ok(Reply::ProcessRegistered { withdrawn: Vec::new() })
 }
 
 /// Steps the worker, and returns its next registration with the fences that it keeps.
-fn registration(worker: &mut Supervisor, now: Moment) -> (Ask, Vec<Fence>) {
+fn registration(worker: &mut Supervisor, now: Moment) -> (CallTag, Vec<Fence>) {
     let found = worker.step(now).into_iter().find_map(|action| {
-        let Action::Call { ask, request: Request::RegisterProcess(_, process), .. } = action else {
+        let Action::Call { tag, request: Request::RegisterProcess(_, process), .. } = action else {
             return None;
         };
-        Some((ask, process.kept.iter().map(|(_, fence)| *fence).collect()))
+        Some((tag, process.kept.iter().map(|(_, fence)| *fence).collect()))
     });
     found.expect("the worker registers")
 }
@@ -82,14 +86,18 @@ fn registration(worker: &mut Supervisor, now: Moment) -> (Ask, Vec<Fence>) {
 /// Steps the worker, and returns the reports that it saves.
 fn save(worker: &mut Supervisor, now: u64) -> Option<SavedReports> {
     worker.step(Moment(now)).into_iter().find_map(|action| {
-        let Action::Keep(saved) = action else { return None };
+        let Action::SaveReports(saved) = action else { return None };
         saved
     })
 }
 
 /// Simulates a minute without a leader, with a guard that responds until `freezes_at`. Returns the
 /// time of the first `wanted` action.
-fn when(worker: &mut Supervisor, freezes_at: u64, wanted: fn(&Action) -> bool) -> Option<u64> {
+fn time_of_action(
+    worker: &mut Supervisor,
+    freezes_at: u64,
+    wanted: fn(&Action) -> bool,
+) -> Option<u64> {
     while let now @ Moment(..60_000) = worker.wake_at() {
         for action in worker.step(now) {
             if wanted(&action) {
@@ -108,18 +116,18 @@ fn when(worker: &mut Supervisor, freezes_at: u64, wanted: fn(&Action) -> bool) -
 #[test]
 fn frozen_guard_is_killed_before_its_jobs_go_to_others_and_one_that_answers_is_not() {
     let kills = |action: &Action| matches!(action, Action::KillGuard);
-    assert_eq!(when(&mut working(Source::Replica), 2450, kills), Some(2700));
-    assert_eq!(when(&mut working(Source::Replica), u64::MAX, kills), None);
+    assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), 2450, kills), Some(2700));
+    assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), u64::MAX, kills), None);
 }
 
 #[test]
 fn stop_without_a_leader_does_not_wait_for_a_cleanup_that_is_over() {
-    let mut worker = working(Source::LongPoll);
+    let mut worker = busy_worker(JobSource::LongPoll);
     worker.attempts.values_mut().for_each(|it| it.kill_after_ms = Some(3_600_000));
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
-    worker.ended(Fence(7), Verdict::failed("no".into()), Moment(0));
+    worker.on_exited(Fence(7), Verdict::failed("no".into()), Moment(0));
     let ends = |action: &Action| matches!(action, Action::Order(Order::Stop));
-    assert_eq!(when(&mut worker, u64::MAX, ends), Some(16_000));
+    assert_eq!(time_of_action(&mut worker, u64::MAX, ends), Some(16_000));
 }
 
 /// A command with this lease gets `SIGTERM` at 14.3 s and `SIGKILL` at 19.3 s.
@@ -127,53 +135,59 @@ const LEASE: Option<u64> = Some(20_000);
 
 #[test]
 fn command_has_all_of_its_cleanup_time_after_sigterm() {
-    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
     let kills = |it: &Action| matches!(it, Action::Order(Order::Kill { grace: KILL_GRACE, .. }));
-    assert_eq!(when(&mut worker, u64::MAX, kills), Some(4000));
+    assert_eq!(time_of_action(&mut worker, u64::MAX, kills), Some(4000));
 }
 
 #[test]
 fn frozen_guard_is_killed_only_when_its_leased_command_must_stop() {
-    let mut worker = with_leases(Source::Replica, &[None, LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[None, LEASE]);
     let kills = |action: &Action| matches!(action, Action::KillGuard);
     let kills_one =
         |it: &Action| matches!(it, Action::KillCommands(all) if all == &[(Fence(7), None)]);
-    assert_eq!(when(&mut worker, 0, kills_one), Some(2700));
+    assert_eq!(time_of_action(&mut worker, 0, kills_one), Some(2700));
     worker.handle_input(Input::CommandsKilled(vec![Fence(7)]), Moment(2700));
-    assert_eq!(when(&mut worker, 0, kills), Some(14_400));
-    assert_eq!(worker.running(), 1, "the ordinary job was returned without the guard");
+    assert_eq!(time_of_action(&mut worker, 0, kills), Some(14_400));
+    assert_eq!(worker.occupied_slots(), 1, "the ordinary job was returned without the guard");
 }
 
 #[test]
 fn worker_kills_an_expired_command_that_its_guard_does_not() {
     let kills = |action: &Action| matches!(action, Action::KillCommands(_));
-    assert_eq!(when(&mut with_leases(Source::Replica, &[LEASE]), 19_000, kills), Some(19_500));
+    assert_eq!(
+        time_of_action(&mut with_leases(JobSource::Replica, &[LEASE]), 19_000, kills),
+        Some(19_500)
+    );
 }
 
 #[test]
 fn command_that_the_worker_killed_never_counts_as_completed() {
-    let mut worker = with_leases(Source::Replica, &[None, LEASE]);
-    when(&mut worker, 0, |action| matches!(action, Action::KillCommands(_)));
+    let mut worker = with_leases(JobSource::Replica, &[None, LEASE]);
+    time_of_action(&mut worker, 0, |action| matches!(action, Action::KillCommands(_)));
     let verdict = Verdict { completed: true, error: None, ..Verdict::failed(String::new()) };
     let ended = Event::Ended { fence: Fence(7), verdict, taken: false };
     worker.handle_input(Input::Guard(ended), Moment(2800));
-    assert_eq!((worker.protocol.unreported().len(), worker.protocol.unreturned().len()), (0, 1));
+    assert_eq!(
+        (worker.protocol.unreported_results().len(), worker.protocol.unreported_returns().len()),
+        (0, 1)
+    );
 }
 
 #[test]
 fn guard_learns_of_a_longer_lease_before_the_worker_gives_up() {
-    let mut worker = working(Source::Replica);
-    let ask = Ask::Heartbeat { incarnation: Incarnation(1), sent: Moment(0), draining: false };
+    let mut worker = busy_worker(JobSource::Replica);
+    let tag = CallTag::Heartbeat { incarnation: Incarnation(1), sent: Moment(0), draining: false };
     let leases = vec![AttemptLease { fence: Fence(7), lease_ms: 30_000 }];
     let (term, intake, withdrawn) = (Term(1), Intake::Open, Vec::new());
     let reply = Reply::LeasesRenewed { term, intake, withdrawn, leases };
-    worker.handle_input(Input::Answer(ask, Ok(reply)), Moment(2500));
+    worker.handle_input(Input::Response(tag, Ok(reply)), Moment(2500));
     let actions = worker.step(Moment(2500));
     assert!(
         matches!(
             actions[..],
-            [Action::Prolong(_), Action::Call { .. }, Action::Order(Order::KillAll), ..]
+            [Action::ExtendLease(_), Action::Call { .. }, Action::Order(Order::KillAll), ..]
         ),
         "{actions:?}"
     );
@@ -181,15 +195,15 @@ fn guard_learns_of_a_longer_lease_before_the_worker_gives_up() {
 
 #[test]
 fn adopted_command_ignores_the_list_of_assignments_and_obeys_a_withdrawal() {
-    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let now = Moment(5000);
-    let (ask, _) = registration(&mut worker, now);
-    worker.handle_input(Input::Answer(ask, adopted()), now);
+    let (tag, _) = registration(&mut worker, now);
+    worker.handle_input(Input::Response(tag, adoption_reply()), now);
     let mut kills_after = |notice| {
         worker.handle_input(Input::Notice(notice), now);
         worker.step(now).iter().any(|it| matches!(it, Action::Order(Order::Kill { .. })))
     };
-    let Ask::Register { incarnation, .. } = ask else { panic!() };
+    let CallTag::Register { incarnation, .. } = tag else { panic!() };
     assert!(!kills_after(Notice::Held { incarnation, assignments: Vec::new() }));
     let (incarnation, job, fence) = (Incarnation(1), JobId([7; 16]), Fence(7));
     assert!(kills_after(Notice::End { incarnation, job, fence, waits_again: false }));
@@ -197,17 +211,17 @@ fn adopted_command_ignores_the_list_of_assignments_and_obeys_a_withdrawal() {
 
 #[test]
 fn commands_of_a_dead_guard_are_not_kept() {
-    let mut worker = with_leases(Source::Replica, &[LEASE]);
-    let (ask, kept) = registration(&mut worker, Moment(5000));
+    let mut worker = with_leases(JobSource::Replica, &[LEASE]);
+    let (tag, kept) = registration(&mut worker, Moment(5000));
     assert_eq!(kept, [Fence(7)]);
     worker.handle_input(Input::GuardGone("killed".into()), Moment(5001));
-    worker.handle_input(Input::Answer(ask, Err(Error::Unknown(Box::default()))), Moment(5001));
+    worker.handle_input(Input::Response(tag, Err(Error::Unknown(Box::default()))), Moment(5001));
     assert_eq!(registration(&mut worker, Moment(6000)).1, []);
 }
 
 #[test]
 fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
-    let mut worker = with_leases(Source::Replica, &[LEASE, LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Guard(Event::Started { fence: Fence(8), pid: 1 }), Moment(1));
     for fence in [Fence(7), Fence(8)] {
         let verdict = Verdict::failed("lease lost".into());
@@ -221,7 +235,7 @@ fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
 
 #[test]
 fn incarnation_that_registers_during_a_shutdown_is_saved() {
-    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let first = worker.incarnation();
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
     assert_eq!(save(&mut worker, 1).unwrap().deregistering(), [first]);
@@ -233,7 +247,7 @@ fn incarnation_that_registers_during_a_shutdown_is_saved() {
 
 #[test]
 fn result_that_arises_during_a_shutdown_is_saved_at_once() {
-    let mut worker = with_leases(Source::Replica, &[LEASE, LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
     assert_eq!(save(&mut worker, 1).unwrap().count(), 0);
     let (fence, verdict) = (Fence(7), Verdict::failed("no".into()));
@@ -243,22 +257,24 @@ fn result_that_arises_during_a_shutdown_is_saved_at_once() {
 
 #[test]
 fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
-    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
     assert!(save(&mut worker, 1).is_some());
     worker.handle_input(Input::GuardGone("killed".into()), Moment(2));
-    assert!(worker.step(Moment(2)).iter().any(|action| matches!(action, Action::Keep(None))));
+    assert!(
+        worker.step(Moment(2)).iter().any(|action| matches!(action, Action::SaveReports(None)))
+    );
 }
 
 #[test]
 fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
     crate::seeded_bugs::plant_for_test();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
-        let reply = if supports_leases { adopted() } else { Ok(Reply::Registered) };
-        let mut worker = registered(Source::Replica, &[None, None], reply);
+        let reply = if supports_leases { adoption_reply() } else { Ok(Reply::Registered) };
+        let mut worker = registered_worker(JobSource::Replica, &[None, None], reply);
         let deaths = Deaths { count: DEATHS_MIN, longest_ms: 0 };
-        worker.trials.now = Probation::of(Fence(8), deaths, Moment(0), Moment(0));
-        worker.trials.now.as_mut().unwrap().begin(Moment(0));
+        worker.probations.current = Probation::for_job(Fence(8), deaths, Moment(0), Moment(0));
+        worker.probations.current.as_mut().unwrap().begin(Moment(0));
         assert_eq!(worker.suspects().len(), blamed);
     }
 }

@@ -14,8 +14,8 @@ use crate::types::JobId;
 impl Session {
     /// Opens a session with the token of the job that is running this process. Returns `None` if
     /// there is no job token, or if the token cannot read every job in `ids`. See
-    /// [`Session::inside`] for `waiting_job`.
-    pub(in crate::cli) fn of_job(
+    /// [`Session::inside_job`] for `waiting_job`.
+    pub(in crate::cli) fn with_job_token(
         ids: &[JobId],
         waiting_job: Option<JobId>,
         timeout: Option<Duration>,
@@ -30,9 +30,9 @@ impl Session {
             .build()
             .ok()?;
         let target = Target { addrs: vec![addr], origin: Origin::Given };
-        let (client, was_answered) = (client.into(), Cell::new(false));
-        let session = Self { client, target, timeout, json, was_answered, own_job: None };
-        let session = session.inside(waiting_job);
+        let (client, has_response) = (client.into(), Cell::new(false));
+        let session = Self { client, target, timeout, json, has_response, own_job: None };
+        let session = session.inside_job(waiting_job);
         (!session.is_denied(ids)).then_some(session)
     }
 

@@ -44,7 +44,7 @@ use crate::wire::reads::{Consistency, told_index};
 pub const REQUEST_TIME: Duration = Duration::from_secs(10);
 
 /// The timeout for looking up the problems that may explain a wait.
-const PROBLEMS_TIME: Duration = Duration::from_secs(1);
+const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent string. The suffix tells nodes that this client can read maps with more than 64
 /// entries.
@@ -56,7 +56,7 @@ pub struct Session {
     target: Target,
     timeout: Option<Duration>,
     json: bool,
-    was_answered: Cell<bool>,
+    has_response: Cell<bool>,
     /// The job that runs this process, if requests wait out an outage.
     own_job: Option<JobId>,
 }
@@ -73,7 +73,7 @@ impl Session {
     /// Creates a session. It connects on the first request.
     pub fn open(target: Target, timeout: Option<Duration>, json: bool) -> Result<Self, Failure> {
         let client = Self::connect(&target, timeout.unwrap_or(REQUEST_TIME))?;
-        Ok(Self { client, target, timeout, json, was_answered: Cell::new(false), own_job: None })
+        Ok(Self { client, target, timeout, json, has_response: Cell::new(false), own_job: None })
     }
 
     fn connect(target: &Target, time: Duration) -> Result<Client, Failure> {
@@ -87,9 +87,9 @@ impl Session {
     }
 
     /// Returns a session for another thread, which uses the same connections.
-    pub(in crate::cli) fn share(&self) -> Self {
+    pub(in crate::cli) fn clone_for_thread(&self) -> Self {
         let (client, target) = (self.client.clone(), self.target.clone());
-        Self { client, target, was_answered: self.was_answered.clone(), ..*self }
+        Self { client, target, has_response: self.has_response.clone(), ..*self }
     }
 
     #[must_use]
@@ -116,7 +116,7 @@ impl Session {
     /// Returns whether the cluster has responded in this run.
     #[must_use]
     pub fn was_answered(&self) -> bool {
-        self.was_answered.get()
+        self.has_response.get()
     }
 
     /// Returns the start of a command line that contacts the same nodes.
@@ -132,7 +132,7 @@ impl Session {
 
     /// Submits a job. Fails with `Exit::Unknown` if the job may have been accepted.
     pub fn submit(&self, job: NewJob) -> Result<Submitted, Failure> {
-        self.told(self.across_outage(job, |job| self.client.submit(job)), Effect::Writes)
+        self.told(self.retry_across_outage(job, |job| self.client.submit(job)), Effect::Writes)
     }
 
     /// Submits jobs that are accepted or rejected individually.
@@ -149,22 +149,25 @@ impl Session {
         jobs: Vec<NewJob>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.each_written(self.across_outage((jobs, rejected.clone()), |(jobs, before)| {
-            *rejected = before;
-            self.client.submit_batch_part(jobs, rejected)
-        }))
+        self.convert_write_results(self.retry_across_outage(
+            (jobs, rejected.clone()),
+            |(jobs, before)| {
+                *rejected = before;
+                self.client.submit_batch_part(jobs, rejected)
+            },
+        ))
     }
 
     /// Submits all jobs or none. Fails with `Exit::Unknown` if the batch may have been accepted.
     pub fn submit_atomic(&self, jobs: Vec<NewJob>) -> Result<Vec<Submitted>, NotTaken> {
-        let answer = self.across_outage(jobs, |jobs| self.client.submit_atomic(jobs));
+        let answer = self.retry_across_outage(jobs, |jobs| self.client.submit_atomic(jobs));
         let refusal = answer.as_ref().err().and_then(Error::refusal);
         let item = refusal.and_then(|refusal| refusal.item);
         self.told(answer, Effect::Writes).map_err(|failure| NotTaken { failure, item })
     }
 
     pub fn get(&self, id: JobId) -> Result<JobView, Failure> {
-        self.told(self.across_outage(id, |id| self.client.get(id)), Effect::Reads)
+        self.told(self.retry_across_outage(id, |id| self.client.get(id)), Effect::Reads)
     }
 
     /// Fetches a job for a notice. Returns `None` if the request takes longer than `limit`.
@@ -188,11 +191,11 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.read_in_detail(read, consistency).map(|(reply, index)| (reply.into_released(), index))
+        self.read_detailed(read, consistency).map(|(reply, index)| (reply.into_released(), index))
     }
 
     /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].
-    pub(in crate::cli) fn read_in_detail(
+    pub(in crate::cli) fn read_detailed(
         &self,
         read: Request,
         consistency: Option<Consistency>,
@@ -223,7 +226,7 @@ impl Session {
         options.keeps_details = true;
         let Some(consistency) = consistency else {
             let send = |(read, options)| self.client.call(read, options);
-            return self.across_outage((read, options), send).map(told_index);
+            return self.retry_across_outage((read, options), send).map(told_index);
         };
         let options = match self.target.addrs.as_slice() {
             [only] if consistency != Consistency::Linearizable => options.node(only.clone()),
@@ -264,7 +267,7 @@ impl Session {
         limit: Duration,
     ) -> Result<Vec<Result<JobView, Failure>>, Failure> {
         let results = self.poll_jobs(ids, time, limit)?;
-        Ok(results.into_iter().map(|result| each(result, Effect::Reads)).collect())
+        Ok(results.into_iter().map(|result| convert_item_result(result, Effect::Reads)).collect())
     }
 
     /// Like [`Session::wait`], but returns each job's error as the node sent it.
@@ -285,12 +288,12 @@ impl Session {
 
     /// Cancels jobs and returns their new statuses, in order.
     pub fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Failure>>, Failure> {
-        self.each_written(self.across_outage(ids, |ids| self.client.cancel(ids)))
+        self.convert_write_results(self.retry_across_outage(ids, |ids| self.client.cancel(ids)))
     }
 
     /// Retries failed jobs and returns their results, in order.
     pub fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.each_written(self.client.retry(ids))
+        self.convert_write_results(self.client.retry(ids))
     }
 
     pub(in crate::cli) fn retry_in_mode(
@@ -301,14 +304,14 @@ impl Session {
         correction: &Correction,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         let changing = self.async_client().retry_with_elements(ids, elements, correction, mode);
-        self.each_written(crate::tasks::block_on(changing))
+        self.convert_write_results(crate::tasks::block_on(changing))
     }
 
     pub(in crate::cli) fn run_now(
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.each_written(self.client.run_now(ids))
+        self.convert_write_results(self.client.run_now(ids))
     }
 
     /// Returns the jobs whose retry would block an ordered group, each with an explanation.
@@ -331,7 +334,7 @@ impl Session {
 
     /// Purges finished jobs and returns their results, in order.
     pub fn purge(&self, ids: &[JobId]) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.each_written(self.client.purge(ids))
+        self.convert_write_results(self.client.purge(ids))
     }
 
     /// Changes a queue's rules and returns its job counts.
@@ -420,7 +423,8 @@ impl Session {
 
     /// Prints the problems that may explain why work is waiting. Failures are ignored.
     pub(in crate::cli) fn print_problems(&self) {
-        let findings = self.health(Some(PROBLEMS_TIME)).map(|it| it.findings).unwrap_or_default();
+        let findings =
+            self.health(Some(PROBLEMS_TIMEOUT)).map(|it| it.findings).unwrap_or_default();
         let may_block = |it: &&Finding| it.is_problem && it.kind != kinds::UNREACHABLE;
         for finding in findings.iter().filter(may_block) {
             narrate(&format!("raftq: problem: {}", plain(&finding.to_string())));
@@ -480,7 +484,7 @@ impl Session {
     }
 
     /// Leaves a note on a running attempt. The request times out after `limit`, if that is set.
-    pub(in crate::cli) fn note_attempt(
+    pub(in crate::cli) fn send_attempt_note(
         &self,
         note: AttemptNote,
         limit: Option<Duration>,
@@ -496,12 +500,12 @@ impl Session {
     }
 
     /// Converts a write's response, which has one result per job.
-    fn each_written<T>(
+    fn convert_write_results<T>(
         &self,
         answer: Result<Vec<Result<T, Refusal>>, Error>,
     ) -> Result<Vec<Result<T, Failure>>, Failure> {
         let results = self.told(answer, Effect::Writes)?;
-        Ok(results.into_iter().map(|result| each(result, Effect::Writes)).collect())
+        Ok(results.into_iter().map(|result| convert_item_result(result, Effect::Writes)).collect())
     }
 
     /// Gets these jobs without waiting for them to finish.
@@ -516,7 +520,7 @@ impl Session {
     pub fn told<T>(&self, answer: Result<T, Error>, effect: Effect) -> Result<T, Failure> {
         match answer {
             Ok(answer) => {
-                self.was_answered.set(true);
+                self.has_response.set(true);
                 Ok(answer)
             }
             Err(error) => Err(failure_of(&error, effect, &self.target)),
@@ -524,11 +528,14 @@ impl Session {
     }
 }
 
-pub(in crate::cli) fn each<T>(result: Result<T, Refusal>, effect: Effect) -> Result<T, Failure> {
-    result.map_err(|refusal| refused(&refusal, effect))
+pub(in crate::cli) fn convert_item_result<T>(
+    result: Result<T, Refusal>,
+    effect: Effect,
+) -> Result<T, Failure> {
+    result.map_err(|refusal| rejection_failure(&refusal, effect))
 }
 
-fn refused(refusal: &Refusal, effect: Effect) -> Failure {
+fn rejection_failure(refusal: &Refusal, effect: Effect) -> Failure {
     Failure::new(exit_of(refusal, effect), format!("{} ({})", refusal.message, refusal.code))
 }
 
@@ -537,7 +544,7 @@ fn refused(refusal: &Refusal, effect: Effect) -> Failure {
 pub fn failure_of(error: &Error, effect: Effect, target: &Target) -> Failure {
     let asked = target.describe();
     match error {
-        Error::Refused { refusal, .. } => refused(refusal, effect),
+        Error::Refused { refusal, .. } => rejection_failure(refusal, effect),
         Error::Unknown(why) if effect == Effect::Writes => Failure::new(
             Exit::Unknown,
             format!("no response {why}; the request may have taken effect (nodes: {asked})"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::{REQUEST_TIME, Session};
-use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
+use crate::client::call::decisions::SUBMIT_RETRY_TIMEOUT;
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
 use crate::phrases::TLS_FAILURE;
@@ -21,25 +21,25 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A write with an unknown outcome is repeated for this long, so that its last try ends while the
 /// cluster still recognizes a duplicate.
-const UNKNOWN_REPEATED_MAX: Duration =
-    SUBMIT_REPEATED_MAX.saturating_sub(REQUEST_TIME).saturating_sub(RETRY_PAUSE);
+const UNKNOWN_RETRY_TIMEOUT: Duration =
+    SUBMIT_RETRY_TIMEOUT.saturating_sub(REQUEST_TIME).saturating_sub(RETRY_PAUSE);
 
 /// The timeout of an advisory request. It outlasts an election.
-const ADVISORY_TIME: Duration = Duration::from_secs(2);
+const ADVISORY_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn is_undecided(error: &Error) -> bool {
+fn is_indefinite(error: &Error) -> bool {
     error.is_retryable() || !error.is_definite()
 }
 
 /// A full queue or a wrong certificate is no outage. The worker would keep renewing the lease, so
 /// nothing would bound the wait.
 fn is_outage(error: &Error) -> bool {
-    is_undecided(error)
+    is_indefinite(error)
         && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
         && error.story().is_none_or(|story| !TLS_FAILURE.is_in(&story.last))
 }
 
-fn repeat_while<T>(
+fn retry_while<T>(
     is_temporary: impl Fn(&Error) -> bool,
     mut request: impl FnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
@@ -60,20 +60,20 @@ fn repeat_while<T>(
 impl Session {
     /// Repeats a request of the running attempt until the cluster decides it. The fence makes such
     /// a request idempotent.
-    pub(in crate::cli) fn until_decided<T>(
+    pub(in crate::cli) fn retry_until_definite<T>(
         &self,
         request: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        repeat_while(|error| self.timeout.is_none() && is_undecided(error), request)
+        retry_while(|error| self.timeout.is_none() && is_indefinite(error), request)
     }
 
     /// Makes the requests about other jobs wait out outages, if this process runs inside `job`.
-    pub(in crate::cli) fn inside(self, job: Option<JobId>) -> Self {
+    pub(in crate::cli) fn inside_job(self, job: Option<JobId>) -> Self {
         Self { own_job: job.filter(|_| self.timeout.is_none()), ..self }
     }
 
     /// Sends an idempotent request. Inside a job, repeats it for as long as an outage lasts.
-    pub(in crate::cli) fn across_outage<I: Clone, T>(
+    pub(in crate::cli) fn retry_across_outage<I: Clone, T>(
         &self,
         input: I,
         mut request: impl FnMut(I) -> Result<T, Error>,
@@ -82,10 +82,10 @@ impl Session {
             return request(input);
         }
         let unknown = OnceCell::<(Error, Deadline)>::new();
-        let result = repeat_while(
+        let result = retry_while(
             |error| is_outage(error) && unknown.get().is_none_or(|(_, end)| !end.has_passed()),
             || {
-                let end = Deadline::after(Some(UNKNOWN_REPEATED_MAX));
+                let end = Deadline::after(Some(UNKNOWN_RETRY_TIMEOUT));
                 request(input.clone()).inspect_err(|error| {
                     if !error.is_definite() {
                         unknown.get_or_init(|| (error.clone(), end));
@@ -106,10 +106,10 @@ impl Session {
     }
 
     /// Sends a request that the job can do without. Fails only if the cluster rejects it.
-    pub(in crate::cli) fn advise(&self, request: Request) -> Result<(), Error> {
-        let options = CallOptions::timeout(self.timeout.unwrap_or(ADVISORY_TIME));
+    pub(in crate::cli) fn send_advisory(&self, request: Request) -> Result<(), Error> {
+        let options = CallOptions::timeout(self.timeout.unwrap_or(ADVISORY_TIMEOUT));
         match self.client.call(request, options) {
-            Err(error) if is_undecided(&error) => {
+            Err(error) if is_indefinite(&error) => {
                 narrate(&format!("raftq: continuing without the cluster: {error}"));
                 Ok(())
             }
@@ -128,9 +128,9 @@ mod tests {
     /// Returns the result of a request whose tries fail with `errors`, and then succeed.
     fn outcome(job: Option<JobId>, timeout: Option<Duration>, errors: &[Error]) -> Option<Error> {
         let target = Target { addrs: vec!["127.0.0.1:1".into()], origin: Origin::Given };
-        let session = Session::open(target, timeout, false).unwrap().inside(job);
+        let session = Session::open(target, timeout, false).unwrap().inside_job(job);
         let mut errors = errors.iter().cloned();
-        session.across_outage((), |()| errors.next().map_or(Ok(()), Err)).err()
+        session.retry_across_outage((), |()| errors.next().map_or(Ok(()), Err)).err()
     }
 
     #[test]

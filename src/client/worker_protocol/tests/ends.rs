@@ -6,117 +6,124 @@ use crate::jobs::command::StatusUpdate;
 
 impl WorkerProtocol {
     fn with_commands(mut self) -> Self {
-        self.profile.runs = Runs::Commands;
+        self.profile.runs = RunnerKind::Commands;
         self
     }
 
     fn record_release(&mut self, fence: Fence) {
-        self.interrupted(fence, Interruption::WorkerStopped, None);
+        self.on_interrupted(fence, Interruption::WorkerStopped, None);
     }
 }
 
 /// A worker with two slots, two running jobs that are slow to stop, and one waiting job.
-fn crowded() -> WorkerProtocol {
-    let (mut protocol, reserve) = working(&[7, 8]);
+fn full_worker() -> WorkerProtocol {
+    let (mut protocol, reserve) = busy_worker(&[7, 8]);
     protocol.profile.slots = 2;
     protocol = protocol.with_commands();
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(9)])), at(100));
     protocol
 }
 
-fn starts(orders: &[Order]) -> usize {
-    names(orders).iter().filter(|name| **name == "start").count()
+fn count_starts(orders: &[DriverAction]) -> usize {
+    request_names(orders).iter().filter(|name| **name == "start").count()
 }
 
 /// The leader has reused a slot before the worker knows which job was cancelled.
 #[test]
 fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
-    let mut protocol = crowded();
+    let mut protocol = full_worker();
     let orders = protocol.step(at(100));
-    assert_eq!(names(&orders), ["RESERVE", "HEARTBEAT"], "it asks at once what was taken away");
-    let Some((_, Request::Heartbeat { held, .. })) = find(&orders, "HEARTBEAT") else { panic!() };
+    assert_eq!(
+        request_names(&orders),
+        ["RESERVE", "HEARTBEAT"],
+        "it asks at once what was taken away"
+    );
+    let Some((_, Request::Heartbeat { held, .. })) = find_call(&orders, "HEARTBEAT") else {
+        panic!()
+    };
     assert_eq!(held.len(), 3, "with the one that waits");
-    let (ask, _) = find(&orders, "HEARTBEAT").unwrap();
-    protocol.on_response(ask, Ok(ack_with(Intake::Open, &[(7, Some(Status::Cancelled))])), at(101));
+    let (tag, _) = find_call(&orders, "HEARTBEAT").unwrap();
+    protocol.on_response(tag, Ok(ack_with(Intake::Open, &[(7, Some(Status::Cancelled))])), at(101));
     let orders = protocol.step(at(101));
-    assert!(orders.contains(&Order::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
-    assert_eq!(starts(&orders), 0, "its command still ends");
-    assert!(find(&orders, "RELEASE_JOBS").is_none(), "it has not stopped yet");
+    assert!(orders.contains(&DriverAction::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
+    assert_eq!(count_starts(&orders), 0, "its command still ends");
+    assert!(find_call(&orders, "RELEASE_JOBS").is_none(), "it has not stopped yet");
     protocol.record_release(Fence(7));
     let orders = protocol.step(at(1500));
-    assert_eq!(starts(&orders), 1, "{orders:?}");
-    assert!(find(&orders, "RELEASE_JOBS").is_some(), "the stop is confirmed");
+    assert_eq!(count_starts(&orders), 1, "{orders:?}");
+    assert!(find_call(&orders, "RELEASE_JOBS").is_some(), "the stop is confirmed");
 }
 
 #[test]
 fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
-    let mut protocol = crowded();
-    let (ask, _) = find(&protocol.step(at(100)), "HEARTBEAT").unwrap();
+    let mut protocol = full_worker();
+    let (tag, _) = find_call(&protocol.step(at(100)), "HEARTBEAT").unwrap();
     let both = [(8, Some(Status::Cancelled)), (9, Some(Status::Cancelled))];
-    protocol.on_response(ask, Ok(ack_with(Intake::Open, &both)), at(101));
+    protocol.on_response(tag, Ok(ack_with(Intake::Open, &both)), at(101));
     protocol.step(at(101));
     protocol.record_release(Fence(8));
-    assert_eq!(starts(&protocol.step(at(102))), 0);
+    assert_eq!(count_starts(&protocol.step(at(102))), 0);
 }
 
 #[test]
 fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
-    let (protocol, _) = working(&[7, 8]);
+    let (protocol, _) = busy_worker(&[7, 8]);
     let mut protocol = protocol.with_commands();
     protocol.record_release(Fence(7));
-    let (ask, first) = find(&protocol.step(at(10)), "RELEASE_JOBS").unwrap();
+    let (tag, first) = find_call(&protocol.step(at(10)), "RELEASE_JOBS").unwrap();
     let Request::ReleaseJobs(release) = &first else { panic!() };
     assert!(!release.leaving && release.jobs == [(assignment(7).id, Fence(7))], "{release:?}");
-    protocol.on_response(ask, Err(unreachable()), at(20));
+    protocol.on_response(tag, Err(unreachable_error()), at(20));
     let due = protocol.wake_at();
-    let (ask, again) = find(&protocol.step(due), "RELEASE_JOBS").unwrap();
+    let (tag, again) = find_call(&protocol.step(due), "RELEASE_JOBS").unwrap();
     assert_eq!(first, again);
-    protocol.on_response(ask, Ok(Reply::Released { count: 1 }), due);
-    assert!(find(&protocol.step(due.after(PAUSE_MAX)), "RELEASE_JOBS").is_none());
-    assert!(find(&protocol.step(due.after(PAUSE_MAX)), "BATCH_UPDATE_JOB_STATUS").is_none());
+    protocol.on_response(tag, Ok(Reply::Released { count: 1 }), due);
+    assert!(find_call(&protocol.step(due.after(PAUSE_MAX)), "RELEASE_JOBS").is_none());
+    assert!(find_call(&protocol.step(due.after(PAUSE_MAX)), "BATCH_UPDATE_JOB_STATUS").is_none());
 }
 
 /// The guard missed the lease renewal and killed all commands.
 #[test]
 fn worker_reregisters_after_its_killed_commands_exit() {
-    let (protocol, _) = working(&[7, 8]);
+    let (protocol, _) = busy_worker(&[7, 8]);
     let mut protocol = protocol.with_commands();
-    protocol.give_up("a test", None, at(10));
+    protocol.abandon_incarnation("a test", None, at(10));
     protocol.record_release(Fence(7));
-    assert_eq!(names(&protocol.step(at(10))), ["abandon", "abandon"]);
+    assert_eq!(request_names(&protocol.step(at(10))), ["abandon", "abandon"]);
     protocol.record_release(Fence(8));
     let orders = protocol.step(at(11));
-    let Some((_, Request::RegisterWorker(anew))) = find(&orders, "REGISTER_WORKER") else {
+    let Some((_, Request::RegisterWorker(anew))) = find_call(&orders, "REGISTER_WORKER") else {
         panic!("{orders:?}")
     };
     assert_eq!(anew.gave_up, Some(Incarnation(1)), "so that no attempt is used up");
-    assert_eq!(names(&orders), ["REGISTER_WORKER"], "and nothing is reported");
+    assert_eq!(request_names(&orders), ["REGISTER_WORKER"], "and nothing is reported");
 }
 
 #[test]
 fn unkillable_command_keeps_its_slot_after_reregistration() {
-    let mut protocol = crowded();
-    protocol.give_up("a test", None, at(110));
+    let mut protocol = full_worker();
+    protocol.abandon_incarnation("a test", None, at(110));
     protocol.record_release(Fence(7));
     protocol.step(at(110));
     let due = protocol.wake_at();
     assert!(due > at(5000), "{due:?}");
-    let (ask, _) = find(&protocol.step(due), "REGISTER_WORKER").unwrap();
-    protocol.on_response(ask, Ok(Reply::Registered), due);
-    let (reserve, _) = find(&protocol.step(due), "RESERVE").unwrap();
+    let (tag, _) = find_call(&protocol.step(due), "REGISTER_WORKER").unwrap();
+    protocol.on_response(tag, Ok(Reply::Registered), due);
+    let (reserve, _) = find_call(&protocol.step(due), "RESERVE").unwrap();
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(20), assignment(21)])), due);
-    assert_eq!(starts(&protocol.step(due)), 1);
+    assert_eq!(count_starts(&protocol.step(due)), 1);
 }
 
 #[test]
 fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
-    let (protocol, _) = working(&[7]);
+    let (protocol, _) = busy_worker(&[7]);
     let mut protocol = protocol.with_commands();
     protocol.stop(at(100));
-    assert_eq!(names(&protocol.step(at(100)))[0], "abandon");
-    assert!(find(&protocol.step(at(400)), "RELEASE_JOBS").is_none());
+    assert_eq!(request_names(&protocol.step(at(100)))[0], "abandon");
+    assert!(find_call(&protocol.step(at(400)), "RELEASE_JOBS").is_none());
     protocol.record_release(Fence(7));
-    let Some((_, Request::ReleaseJobs(release))) = find(&protocol.step(at(500)), "RELEASE_JOBS")
+    let Some((_, Request::ReleaseJobs(release))) =
+        find_call(&protocol.step(at(500)), "RELEASE_JOBS")
     else {
         panic!("it says goodbye")
     };
@@ -126,36 +133,36 @@ fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
 #[test]
 fn timeouts_are_left_to_the_guard_of_commands() {
     let mut protocol = protocol(1).with_commands();
-    let (ask, _) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
-    protocol.on_response(ask, Ok(Reply::Registered), at(1));
-    let (reserve, _) = find(&protocol.step(at(1)), "RESERVE").unwrap();
+    let (tag, _) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    protocol.on_response(tag, Ok(Reply::Registered), at(1));
+    let (reserve, _) = find_call(&protocol.step(at(1)), "RESERVE").unwrap();
     let limited = Assignment { timeout_ms: Some(50), ..assignment(7) };
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![limited])), at(100));
-    assert_eq!(starts(&protocol.step(at(100))), 1);
-    assert!(!names(&protocol.step(at(900))).contains(&"abandon"));
+    assert_eq!(count_starts(&protocol.step(at(100))), 1);
+    assert!(!request_names(&protocol.step(at(900))).contains(&"abandon"));
 }
 
 /// After a freeze, the worker checks the clock before it reads its guard's messages.
 #[test]
 fn command_that_completed_before_it_was_given_up_is_reported() {
-    let mut protocol = working(&[7]).0.with_commands();
-    assert_eq!(names(&protocol.step(at(5000))), ["abandon"]);
-    protocol.ended(Fence(7), done(), at(5000));
-    assert_eq!(names(&protocol.step(at(5000))), ["BATCH_UPDATE_JOB_STATUS"]);
+    let mut protocol = busy_worker(&[7]).0.with_commands();
+    assert_eq!(request_names(&protocol.step(at(5000))), ["abandon"]);
+    protocol.on_finished(Fence(7), success(), at(5000));
+    assert_eq!(request_names(&protocol.step(at(5000))), ["BATCH_UPDATE_JOB_STATUS"]);
 }
 
 /// All nodes were stopped, and this one restarts a minute before the others.
 #[test]
 fn saved_reports_are_sent_first() {
     let mut protocol = protocol(1);
-    let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: done() };
+    let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: success() };
     protocol.inherit(vec![Incarnation(0)], vec![update.into()]);
     let mut expect = |name, answer, second: u64| {
         let orders = protocol.step(at(second * 1000));
-        assert_eq!(names(&orders), [name], "after {second} s");
+        assert_eq!(request_names(&orders), [name], "after {second} s");
         protocol.on_response(calls(&orders)[0].0, answer, at(second * 1000));
     };
-    (0..60).for_each(|second| expect("BATCH_UPDATE_JOB_STATUS", Err(unreachable()), second));
+    (0..60).for_each(|second| expect("BATCH_UPDATE_JOB_STATUS", Err(unreachable_error()), second));
     expect("BATCH_UPDATE_JOB_STATUS", Ok(Reply::Updated(vec![Ok(())])), 60);
     expect("RELEASE_JOBS", Ok(Reply::Released { count: 0 }), 60);
     expect("REGISTER_WORKER", Ok(Reply::Registered), 60);
@@ -165,12 +172,12 @@ fn saved_reports_are_sent_first() {
 /// attempt.
 #[test]
 fn guard_death_drains_spares_neighbours_and_reregisters() {
-    let mut protocol = working(&[7, 8]).0.with_commands();
-    protocol.crashed(Fence(7));
+    let mut protocol = busy_worker(&[7, 8]).0.with_commands();
+    protocol.on_guard_crash(Fence(7));
     protocol.record_release(Fence(8));
     let mut next = |answer| {
-        let [(ask, request)] = calls(&protocol.step(at(10))).try_into().unwrap();
-        protocol.on_response(ask, Ok(answer), at(10));
+        let [(tag, request)] = calls(&protocol.step(at(10))).try_into().unwrap();
+        protocol.on_response(tag, Ok(answer), at(10));
         request
     };
     assert!(matches!(next(ack()), Request::Heartbeat { draining: true, .. }));
@@ -184,17 +191,17 @@ fn guard_death_drains_spares_neighbours_and_reregisters() {
 
 #[test]
 fn worker_with_as_many_jobs_waiting_as_slots_keeps_them_and_asks_for_no_more() {
-    let mut protocol = crowded();
-    let (reserve, _) = find(&protocol.step(at(100)), "RESERVE").unwrap();
+    let mut protocol = full_worker();
+    let (reserve, _) = find_call(&protocol.step(at(100)), "RESERVE").unwrap();
     protocol.on_response(
         reserve,
         Ok(Reply::Reserved(vec![assignment(10), assignment(11)])),
         at(100),
     );
-    assert_eq!(names(&protocol.step(at(100))), ["HEARTBEAT"]);
-    [7, 8].into_iter().for_each(|fence| protocol.ended(Fence(fence), done(), at(100)));
+    assert_eq!(request_names(&protocol.step(at(100))), ["HEARTBEAT"]);
+    [7, 8].into_iter().for_each(|fence| protocol.on_finished(Fence(fence), success(), at(100)));
     assert_eq!(
-        names(&protocol.step(at(100))),
+        request_names(&protocol.step(at(100))),
         ["start", "start", "BATCH_UPDATE_JOB_STATUS", "RESERVE"]
     );
 }

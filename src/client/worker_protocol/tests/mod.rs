@@ -36,8 +36,8 @@ fn protocol(seed: u64) -> WorkerProtocol {
         serves: Serves::Payloads(vec![QueueName::new("mail").unwrap()]),
         tags: Tags::default(),
         slots: SLOTS,
-        source: Source::LongPoll,
-        runs: Runs::Handlers,
+        source: JobSource::LongPoll,
+        runs: RunnerKind::Handlers,
         timing: Timing::default(),
         process: None,
     };
@@ -57,7 +57,7 @@ fn assignment(fence: u64) -> Assignment {
     }
 }
 
-fn done() -> Verdict {
+fn success() -> Verdict {
     let output = Bytes::from_static(b"done");
     Verdict {
         completed: true,
@@ -73,67 +73,70 @@ fn ack() -> Reply {
     Reply::HeartbeatAck { term: Term(1), intake: Intake::Open, withdrawn: Vec::new() }
 }
 
-fn refused(refusal: Refusal) -> Error {
+fn rejection(refusal: Refusal) -> Error {
     Error::Refused { refusal: Box::new(refusal), story: Box::<Story>::default() }
 }
 
-fn over() -> Error {
-    refused(Refusal::failed_precondition("this start is over"))
+fn incarnation_ended_error() -> Error {
+    rejection(Refusal::failed_precondition("this start is over"))
 }
 
-fn unreachable() -> Error {
+fn unreachable_error() -> Error {
     Error::Unreachable(Box::<Story>::default())
 }
 
-fn calls(orders: &[Order]) -> Vec<(Ask, Request)> {
+fn calls(orders: &[DriverAction]) -> Vec<(CallTag, Request)> {
     orders
         .iter()
         .filter_map(|order| match order {
-            Order::Call { ask, request, .. } => Some((*ask, request.clone())),
-            Order::Start(_) | Order::Prolong(..) | Order::Abandon(..) => None,
+            DriverAction::Call { tag, request, .. } => Some((*tag, request.clone())),
+            DriverAction::Start(_) | DriverAction::ExtendLease(..) | DriverAction::Abandon(..) => {
+                None
+            }
         })
         .collect()
 }
 
-fn find(orders: &[Order], kind: &str) -> Option<(Ask, Request)> {
+fn find_call(orders: &[DriverAction], kind: &str) -> Option<(CallTag, Request)> {
     calls(orders).into_iter().find(|(_, request)| request.name() == kind)
 }
 
-fn names(orders: &[Order]) -> Vec<&'static str> {
+fn request_names(orders: &[DriverAction]) -> Vec<&'static str> {
     orders
         .iter()
         .map(|order| match order {
-            Order::Call { request, .. } => request.name(),
-            Order::Start(_) => "start",
-            Order::Prolong(..) => "prolong",
-            Order::Abandon(..) => "abandon",
+            DriverAction::Call { request, .. } => request.name(),
+            DriverAction::Start(_) => "start",
+            DriverAction::ExtendLease(..) => "prolong",
+            DriverAction::Abandon(..) => "abandon",
         })
         .collect()
 }
 
 /// A worker that sent its registration at time 0.
-fn registering() -> (WorkerProtocol, Ask) {
+fn registering_worker() -> (WorkerProtocol, CallTag) {
     let mut protocol = protocol(1);
-    let (ask, _) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
-    (protocol, ask)
+    let (tag, _) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    (protocol, tag)
 }
 
 /// A worker that registered at time 0 and received these jobs at `now`.
-fn assigned(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol {
-    let (mut protocol, ask) = registering();
-    protocol.on_response(ask, Ok(Reply::Registered), at(1));
-    let (reserve, _) = find(&protocol.step(at(1)), "RESERVE").unwrap();
+fn worker_with_assignments(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol {
+    let (mut protocol, tag) = registering_worker();
+    protocol.on_response(tag, Ok(Reply::Registered), at(1));
+    let (reserve, _) = find_call(&protocol.step(at(1)), "RESERVE").unwrap();
     protocol.on_response(reserve, Ok(Reply::Reserved(jobs)), now);
     protocol
 }
 
 /// A worker that registered at time 0 and runs these attempts.
-fn working(fences: &[u64]) -> (WorkerProtocol, Ask) {
-    let mut protocol = assigned(fences.iter().copied().map(assignment).collect(), at(2));
+fn busy_worker(fences: &[u64]) -> (WorkerProtocol, CallTag) {
+    let mut protocol =
+        worker_with_assignments(fences.iter().copied().map(assignment).collect(), at(2));
     let orders = protocol.step(at(2));
-    let started = names(&orders).iter().filter(|name| **name == "start").count();
+    let started = request_names(&orders).iter().filter(|name| **name == "start").count();
     assert_eq!(started, fences.len());
-    let (reserve, _) = find(&orders, "RESERVE").unwrap();
+    let (reserve, _) = find_call(&orders, "RESERVE").unwrap();
     (protocol, reserve)
 }
 
@@ -141,37 +144,41 @@ fn working(fences: &[u64]) -> (WorkerProtocol, Ask) {
 fn worker_registers_then_looks_for_jobs_and_beats_each_second() {
     let mut protocol = protocol(1);
     let orders = protocol.step(at(0));
-    assert_eq!(names(&orders), ["REGISTER_WORKER"]);
-    let (ask, request) = find(&orders, "REGISTER_WORKER").unwrap();
+    assert_eq!(request_names(&orders), ["REGISTER_WORKER"]);
+    let (tag, request) = find_call(&orders, "REGISTER_WORKER").unwrap();
     assert!(matches!(
         request,
         Request::RegisterWorker(Registration { gave_up: None, slots: SLOTS, .. })
     ));
-    assert_eq!(names(&protocol.step(at(500))), Vec::<&str>::new(), "one registration at a time");
-    protocol.on_response(ask, Ok(Reply::Registered), at(600));
-    assert_eq!(names(&protocol.step(at(600))), ["RESERVE"]);
+    assert_eq!(
+        request_names(&protocol.step(at(500))),
+        Vec::<&str>::new(),
+        "one registration at a time"
+    );
+    protocol.on_response(tag, Ok(Reply::Registered), at(600));
+    assert_eq!(request_names(&protocol.step(at(600))), ["RESERVE"]);
     assert_eq!(protocol.wake_at(), at(1000), "registering counts as a heartbeat");
-    let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.on_response(beat, Ok(ack()), at(1010));
     assert_eq!(protocol.wake_at(), at(2000));
-    assert_eq!(names(&protocol.step(at(2000))), ["HEARTBEAT"]);
+    assert_eq!(request_names(&protocol.step(at(2000))), ["HEARTBEAT"]);
 }
 
 /// The lease ends half a second before the leader reassigns the jobs.
 #[test]
 fn worker_abandons_jobs_before_reassignment() {
-    let (mut protocol, _) = working(&[4096, 8192]);
+    let (mut protocol, _) = busy_worker(&[4096, 8192]);
     let mut former = None;
     for second in 1..3 {
         let orders = protocol.step(at(second * 1000));
-        former = find(&orders, "HEARTBEAT").map(|(_, request)| request);
-        assert_eq!(names(&orders), ["HEARTBEAT"]);
+        former = find_call(&orders, "HEARTBEAT").map(|(_, request)| request);
+        assert_eq!(request_names(&orders), ["HEARTBEAT"]);
     }
-    assert_eq!(names(&protocol.step(at(2499))), Vec::<&str>::new());
+    assert_eq!(request_names(&protocol.step(at(2499))), Vec::<&str>::new());
     assert_eq!(protocol.wake_at(), at(2500));
     let orders = protocol.step(at(2500));
-    assert_eq!(names(&orders), ["abandon", "abandon", "REGISTER_WORKER"]);
-    let Some((_, Request::RegisterWorker(anew))) = find(&orders, "REGISTER_WORKER") else {
+    assert_eq!(request_names(&orders), ["abandon", "abandon", "REGISTER_WORKER"]);
+    let Some((_, Request::RegisterWorker(anew))) = find_call(&orders, "REGISTER_WORKER") else {
         panic!()
     };
     let Some(Request::Heartbeat { incarnation, .. }) = former else { panic!() };
@@ -180,42 +187,42 @@ fn worker_abandons_jobs_before_reassignment() {
 
 #[test]
 fn lease_counts_from_when_the_answered_heartbeat_was_sent() {
-    let (mut protocol, _) = working(&[4096]);
-    let (early, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (mut protocol, _) = busy_worker(&[4096]);
+    let (early, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.step(at(2000));
     // The first response arrives after the second heartbeat was sent.
     protocol.on_response(early, Ok(ack()), at(2400));
-    assert!(!names(&protocol.step(at(3499))).contains(&"abandon"));
-    assert!(names(&protocol.step(at(3500))).contains(&"abandon"));
+    assert!(!request_names(&protocol.step(at(3499))).contains(&"abandon"));
+    assert!(request_names(&protocol.step(at(3500))).contains(&"abandon"));
 }
 
 #[test]
 fn answer_that_comes_when_the_lease_is_over_does_not_renew_it() {
-    let (mut protocol, _) = working(&[4096]);
-    let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (mut protocol, _) = busy_worker(&[4096]);
+    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     // The process was frozen, and handles this response at 4.5 s before it checks the clock.
     protocol.on_response(beat, Ok(ack()), at(4500));
-    assert!(names(&protocol.step(at(4500))).contains(&"abandon"));
+    assert!(request_names(&protocol.step(at(4500))).contains(&"abandon"));
 }
 
 #[test]
 fn worker_that_wakes_up_too_late_begins_nothing() {
-    let (mut protocol, reserve) = working(&[4096]);
+    let (mut protocol, reserve) = busy_worker(&[4096]);
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(9000));
     let orders = protocol.step(at(9000));
-    assert_eq!(names(&orders), ["abandon", "REGISTER_WORKER"]);
+    assert_eq!(request_names(&orders), ["abandon", "REGISTER_WORKER"]);
 }
 
 #[test]
 fn superseded_worker_abandons_jobs_immediately() {
-    let (mut protocol, reserve) = working(&[4096]);
-    let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.on_response(beat, Err(over()), at(1010));
-    assert_eq!(names(&protocol.step(at(1010)))[0], "abandon");
+    let (mut protocol, reserve) = busy_worker(&[4096]);
+    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    protocol.on_response(beat, Err(incarnation_ended_error()), at(1010));
+    assert_eq!(request_names(&protocol.step(at(1010)))[0], "abandon");
     // A response for the previous incarnation is ignored.
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(1020));
-    assert!(!names(&protocol.step(at(1200))).contains(&"start"));
-    protocol.on_response(beat, Err(over()), at(1300));
+    assert!(!request_names(&protocol.step(at(1200))).contains(&"start"));
+    protocol.on_response(beat, Err(incarnation_ended_error()), at(1300));
     assert!(protocol.stop_report().is_none());
 }
 
@@ -226,13 +233,13 @@ fn repeatedly_superseded_worker_backs_off() {
     for _ in 0..12 {
         let begun = now;
         let register = loop {
-            if let Some((ask, _)) = find(&protocol.step(at(now)), "REGISTER_WORKER") {
-                break ask;
+            if let Some((tag, _)) = find_call(&protocol.step(at(now)), "REGISTER_WORKER") {
+                break tag;
             }
             now += 1;
         };
         pauses.push(now - begun);
-        protocol.on_response(register, Err(over()), at(now));
+        protocol.on_response(register, Err(incarnation_ended_error()), at(now));
     }
     assert!(pauses[1] <= 50, "{pauses:?}");
     assert!(pauses[6..].iter().any(|pause| *pause > 300), "{pauses:?}");
@@ -242,11 +249,12 @@ fn repeatedly_superseded_worker_backs_off() {
 /// The clock was set back between two processes, so the second starts with a lower incarnation.
 #[test]
 fn worker_picks_an_incarnation_above_the_registered_one() {
-    let (mut protocol, ask) = registering();
+    let (mut protocol, tag) = registering_worker();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
-    protocol.on_response(ask, Err(refused(Refusal { incarnation: Some(standing), ..no })), at(1));
-    let Some((_, Request::RegisterWorker(anew))) = find(&protocol.step(at(100)), "REGISTER_WORKER")
+    protocol.on_response(tag, Err(rejection(Refusal { incarnation: Some(standing), ..no })), at(1));
+    let Some((_, Request::RegisterWorker(anew))) =
+        find_call(&protocol.step(at(100)), "REGISTER_WORKER")
     else {
         panic!("it registers again")
     };
@@ -257,13 +265,13 @@ fn worker_picks_an_incarnation_above_the_registered_one() {
 /// The worker stalled and was declared lost. Another process took its name and holds jobs.
 #[test]
 fn replaced_worker_exits_without_releasing_jobs() {
-    let (mut protocol, _) = working(&[4096]);
-    let (ask, _) = find(&protocol.step(at(9000)), "REGISTER_WORKER").unwrap();
+    let (mut protocol, _) = busy_worker(&[4096]);
+    let (tag, _) = find_call(&protocol.step(at(9000)), "REGISTER_WORKER").unwrap();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
     protocol.on_response(
-        ask,
-        Err(refused(Refusal { incarnation: Some(standing), ..no })),
+        tag,
+        Err(rejection(Refusal { incarnation: Some(standing), ..no })),
         at(9001),
     );
     assert!(calls(&protocol.step(at(9200))).is_empty());
@@ -273,17 +281,17 @@ fn replaced_worker_exits_without_releasing_jobs() {
 /// The heartbeat's rejection includes the current incarnation, which avoids a failed registration.
 #[test]
 fn heartbeat_rejection_raises_the_incarnation() {
-    let (mut protocol, _) = working(&[4096]);
-    let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    let (mut protocol, _) = busy_worker(&[4096]);
+    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     let standing = Incarnation(1);
     let no = Refusal::new(Code::FailedPrecondition, "judged lost");
     protocol.on_response(
         beat,
-        Err(refused(Refusal { incarnation: Some(standing), ..no })),
+        Err(rejection(Refusal { incarnation: Some(standing), ..no })),
         at(1001),
     );
     let Some((_, Request::RegisterWorker(anew))) =
-        find(&protocol.step(at(1100)), "REGISTER_WORKER")
+        find_call(&protocol.step(at(1100)), "REGISTER_WORKER")
     else {
         panic!("it registers anew")
     };
@@ -293,8 +301,8 @@ fn heartbeat_rejection_raises_the_incarnation() {
 
 #[test]
 fn invalid_registration_stops_the_worker() {
-    let (mut protocol, ask) = registering();
-    protocol.on_response(ask, Err(refused(Refusal::invalid("no such thing"))), at(5));
+    let (mut protocol, tag) = registering_worker();
+    protocol.on_response(tag, Err(rejection(Refusal::invalid("no such thing"))), at(5));
     let report = protocol.stop_report().unwrap();
     assert!(matches!(report.reason, StopReason::Refused(_)));
 }
@@ -302,48 +310,48 @@ fn invalid_registration_stops_the_worker() {
 #[test]
 fn registration_without_an_answer_is_made_again_as_it_was() {
     let mut protocol = protocol(1);
-    let (ask, first) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
-    protocol.on_response(ask, Err(Error::Unknown(Box::<Story>::default())), at(3000));
+    let (tag, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    protocol.on_response(tag, Err(Error::Unknown(Box::<Story>::default())), at(3000));
     assert!(protocol.wake_at() > at(3000));
-    let (_, second) = find(&protocol.step(at(4000)), "REGISTER_WORKER").unwrap();
+    let (_, second) = find_call(&protocol.step(at(4000)), "REGISTER_WORKER").unwrap();
     assert_eq!(first, second);
 }
 
 #[test]
 fn duplicate_assignments_start_once() {
-    let (mut protocol, reserve) = working(&[4096]);
+    let (mut protocol, reserve) = busy_worker(&[4096]);
     protocol.on_response(
         reserve,
         Ok(Reply::Reserved(vec![assignment(4096), assignment(8192)])),
         at(10),
     );
     let orders = protocol.step(at(10));
-    assert_eq!(names(&orders), ["start", "RESERVE"]);
-    let Some((_, Request::Reserve { after, .. })) = find(&orders, "RESERVE") else { panic!() };
+    assert_eq!(request_names(&orders), ["start", "RESERVE"]);
+    let Some((_, Request::Reserve { after, .. })) = find_call(&orders, "RESERVE") else { panic!() };
     assert_eq!(after, Fence(8192));
 }
 
 #[test]
 fn empty_answer_at_once_does_not_make_the_worker_spin() {
-    let (mut protocol, reserve) = working(&[1]);
+    let (mut protocol, reserve) = busy_worker(&[1]);
     protocol.on_response(reserve, Ok(Reply::Reserved(Vec::new())), at(10));
-    assert!(!names(&protocol.step(at(10))).contains(&"RESERVE"));
+    assert!(!request_names(&protocol.step(at(10))).contains(&"RESERVE"));
     assert_eq!(protocol.wake_at(), at(30));
 }
 
 #[test]
 fn reports_are_batched_and_retried() {
-    let (mut protocol, _) = working(&[1, 2, 3]);
-    protocol.ended(Fence(1), done(), at(10));
-    let (first, request) = find(&protocol.step(at(10)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (mut protocol, _) = busy_worker(&[1, 2, 3]);
+    protocol.on_finished(Fence(1), success(), at(10));
+    let (first, request) = find_call(&protocol.step(at(10)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(matches!(request, Request::BatchUpdateJobStatus(updates) if updates.len() == 1));
-    protocol.ended(Fence(2), done(), at(11));
-    protocol.ended(Fence(3), done(), at(12));
-    assert_eq!(names(&protocol.step(at(12))), Vec::<&str>::new(), "one report at a time");
+    protocol.on_finished(Fence(2), success(), at(11));
+    protocol.on_finished(Fence(3), success(), at(12));
+    assert_eq!(request_names(&protocol.step(at(12))), Vec::<&str>::new(), "one report at a time");
     protocol.on_response(first, Err(Error::Unknown(Box::<Story>::default())), at(500));
     let due = protocol.wake_at();
     assert!(due > at(500) && due <= at(550), "{due:?}");
-    let (second, request) = find(&protocol.step(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (second, request) = find_call(&protocol.step(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
     let Request::BatchUpdateJobStatus(updates) = request else { panic!() };
     let fences: Vec<u64> = updates.iter().map(|update| update.fence.0).collect();
     assert_eq!(fences, [1, 2, 3]);
@@ -351,7 +359,7 @@ fn reports_are_batched_and_retried() {
     let stale = Refusal::stale_fence("n2 has it");
     let results = vec![Ok(()), Err(stale), Err(Refusal::exhausted("full", 1))];
     protocol.on_response(second, Ok(Reply::Updated(results)), at(600));
-    let (third, request) = find(&protocol.step(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    let (third, request) = find_call(&protocol.step(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(
         matches!(request, Request::BatchUpdateJobStatus(updates) if updates[0].fence == Fence(3))
     );
@@ -361,49 +369,53 @@ fn reports_are_batched_and_retried() {
 
 #[test]
 fn end_of_an_abandoned_attempt_is_not_reported() {
-    let (mut protocol, _) = working(&[4096]);
+    let (mut protocol, _) = busy_worker(&[4096]);
     protocol.step(at(3000));
-    protocol.ended(Fence(4096), done(), at(3100));
-    assert!(!names(&protocol.step(at(3100))).contains(&"BATCH_UPDATE_JOB_STATUS"));
+    protocol.on_finished(Fence(4096), success(), at(3100));
+    assert!(!request_names(&protocol.step(at(3100))).contains(&"BATCH_UPDATE_JOB_STATUS"));
     assert_eq!((protocol.finished, protocol.abandoned), (0, 1));
 }
 
 #[test]
 fn pending_reports_precede_reregistration() {
-    let (mut protocol, _) = working(&[1, 2]);
-    protocol.ended(Fence(1), done(), at(100));
-    let (report, _) = find(&protocol.step(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
-    protocol.on_response(report, Err(unreachable()), at(2950));
+    let (mut protocol, _) = busy_worker(&[1, 2]);
+    protocol.on_finished(Fence(1), success(), at(100));
+    let (report, _) = find_call(&protocol.step(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    protocol.on_response(report, Err(unreachable_error()), at(2950));
     let orders = protocol.step(at(3000));
-    assert_eq!(names(&orders), ["abandon", "BATCH_UPDATE_JOB_STATUS"], "no registration yet");
-    let (report, _) = find(&orders, "BATCH_UPDATE_JOB_STATUS").unwrap();
+    assert_eq!(
+        request_names(&orders),
+        ["abandon", "BATCH_UPDATE_JOB_STATUS"],
+        "no registration yet"
+    );
+    let (report, _) = find_call(&orders, "BATCH_UPDATE_JOB_STATUS").unwrap();
     protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), at(3100));
-    assert_eq!(names(&protocol.step(at(3100))), ["REGISTER_WORKER"]);
+    assert_eq!(request_names(&protocol.step(at(3100))), ["REGISTER_WORKER"]);
     assert_eq!((protocol.finished, protocol.abandoned), (1, 1));
 }
 
 #[test]
 fn failing_reports_do_not_block_registration() {
-    let (mut protocol, _) = working(&[1]);
-    protocol.ended(Fence(1), done(), at(100));
+    let (mut protocol, _) = busy_worker(&[1]);
+    protocol.on_finished(Fence(1), success(), at(100));
     let registers = (3..60).find(|second| {
         let now = at(second * 1000);
-        let (report, _) = find(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
-        protocol.on_response(report, Err(refused(Refusal::exhausted("full", 1))), now);
-        find(&protocol.step(now), "REGISTER_WORKER").is_some()
+        let (report, _) = find_call(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
+        protocol.on_response(report, Err(rejection(Refusal::exhausted("full", 1))), now);
+        find_call(&protocol.step(now), "REGISTER_WORKER").is_some()
     });
     assert_eq!(registers, Some(18));
 }
 
 #[test]
 fn registration_that_waited_for_slow_disks_gets_its_lease_from_a_heartbeat() {
-    let (mut protocol, ask) = registering();
-    protocol.on_response(ask, Ok(Reply::Registered), at(2800));
+    let (mut protocol, tag) = registering_worker();
+    protocol.on_response(tag, Ok(Reply::Registered), at(2800));
     protocol.receive(assignment(7));
     let orders = protocol.step(at(2800));
-    assert_eq!(names(&orders), ["RESERVE", "HEARTBEAT"]);
-    protocol.on_response(find(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
-    assert_eq!(names(&protocol.step(at(2801))), ["start"]);
+    assert_eq!(request_names(&orders), ["RESERVE", "HEARTBEAT"]);
+    protocol.on_response(find_call(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
+    assert_eq!(request_names(&protocol.step(at(2801))), ["start"]);
 }
 
 /// For any responses and delays: nothing runs beyond the lease, an incarnation never runs an
@@ -415,7 +427,7 @@ fn random_runs_preserve_invariants() {
         let mut protocol = protocol(seed);
         let mut now = 0;
         let mut fence = 0;
-        let mut calls: Vec<Ask> = Vec::new();
+        let mut calls: Vec<CallTag> = Vec::new();
         let mut running: BTreeMap<Fence, ()> = BTreeMap::new();
         let stop_at = dice.u64(5000..40_000);
         let mut turns = 0;
@@ -428,14 +440,17 @@ fn random_runs_preserve_invariants() {
             }
             for order in protocol.step(at(now)) {
                 match order {
-                    Order::Call { ask, .. } => calls.push(ask),
-                    Order::Start(job) => assert_eq!(running.insert(job.fence, ()), None),
-                    Order::Prolong(..) => {}
+                    DriverAction::Call { tag, .. } => calls.push(tag),
+                    DriverAction::Start(job) => assert_eq!(running.insert(job.fence, ()), None),
+                    DriverAction::ExtendLease(..) => {}
                     // Its handler may have ended just before.
-                    Order::Abandon(fence, _) => drop(running.remove(&fence)),
+                    DriverAction::Abandon(fence, _) => drop(running.remove(&fence)),
                 }
             }
-            assert!(running.is_empty() || Some(at(now)) < protocol.lease(), "seed {seed} at {now}");
+            assert!(
+                running.is_empty() || Some(at(now)) < protocol.lease_deadline(),
+                "seed {seed} at {now}"
+            );
             assert!(
                 protocol.stop_report().is_some() || protocol.wake_at() > at(now),
                 "seed {seed} at {now}"
@@ -444,28 +459,34 @@ fn random_runs_preserve_invariants() {
             let wait = protocol.wake_at().0.saturating_sub(now).min(dice.u64(1..1500));
             now += wait.max(1);
             if !calls.is_empty() && dice.u8(..) < 160 {
-                let ask = calls.swap_remove(dice.usize(..calls.len()));
+                let tag = calls.swap_remove(dice.usize(..calls.len()));
                 let bad = dice.u8(..) < 60;
-                let answer = match ask {
-                    _ if bad && dice.u8(..) < 40 => Err(over()),
-                    _ if bad => Err(unreachable()),
-                    Ask::Register { .. } | Ask::DeclareProcess { .. } => Ok(Reply::Registered),
-                    Ask::Heartbeat { .. } => Ok(ack()),
-                    Ask::Reserve { .. } => {
+                let answer = match tag {
+                    _ if bad && dice.u8(..) < 40 => Err(incarnation_ended_error()),
+                    _ if bad => Err(unreachable_error()),
+                    CallTag::Register { .. } | CallTag::DeclareProcess { .. } => {
+                        Ok(Reply::Registered)
+                    }
+                    CallTag::Heartbeat { .. } => Ok(ack()),
+                    CallTag::Reserve { .. } => {
                         fence += 1;
                         Ok(Reply::Reserved(vec![assignment(fence)]))
                     }
-                    Ask::Report => Ok(Reply::Updated(vec![Ok(()); protocol.reported.len()])),
-                    Ask::Leave { .. } | Ask::GiveBack { .. } => Ok(Reply::Released { count: 0 }),
-                    Ask::Progress { .. } | Ask::Extend(_) => Ok(Reply::ProgressNoted),
+                    CallTag::Report => {
+                        Ok(Reply::Updated(vec![Ok(()); protocol.reports_in_flight.len()]))
+                    }
+                    CallTag::Deregister { .. } | CallTag::Release { .. } => {
+                        Ok(Reply::Released { count: 0 })
+                    }
+                    CallTag::Progress { .. } | CallTag::Extend(_) => Ok(Reply::ProgressNoted),
                 };
-                protocol.on_response(ask, answer, at(now));
+                protocol.on_response(tag, answer, at(now));
             }
             if let Some((fence, ())) = running.first_key_value().map(|(fence, ())| (*fence, ()))
                 && dice.u8(..) < 60
             {
                 running.remove(&fence);
-                protocol.ended(fence, done(), at(now));
+                protocol.on_finished(fence, success(), at(now));
             }
         }
     }
@@ -474,12 +495,13 @@ fn random_runs_preserve_invariants() {
 #[test]
 fn timeout_is_reported_if_the_worker_stops_before_its_handler_does() {
     let limited = Assignment { timeout_ms: Some(100), ..assignment(7) };
-    let mut protocol = assigned(vec![limited], at(100));
+    let mut protocol = worker_with_assignments(vec![limited], at(100));
     protocol.step(at(100));
     protocol.step(at(200));
     protocol.stop(at(300));
-    let orders: Vec<Order> = [300, 301].into_iter().flat_map(|ms| protocol.step(at(ms))).collect();
-    assert!(find(&orders, "BATCH_UPDATE_JOB_STATUS").is_some(), "{orders:?}");
+    let orders: Vec<DriverAction> =
+        [300, 301].into_iter().flat_map(|ms| protocol.step(at(ms))).collect();
+    assert!(find_call(&orders, "BATCH_UPDATE_JOB_STATUS").is_some(), "{orders:?}");
 }
 
 #[test]
@@ -487,19 +509,19 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
     for handler_stops in [true, false] {
         let setup = Setup { kill_after_ms: Some(200), ..Setup::default() }.shared();
         let limited = Assignment { timeout_ms: Some(500), setup, ..assignment(7) };
-        let mut protocol = assigned(vec![limited, assignment(8)], at(100));
+        let mut protocol = worker_with_assignments(vec![limited, assignment(8)], at(100));
         protocol.step(at(100));
         assert_eq!(protocol.wake_at(), at(600));
-        assert!(!names(&protocol.step(at(599))).contains(&"abandon"));
+        assert!(!request_names(&protocol.step(at(599))).contains(&"abandon"));
         let orders = protocol.step(at(600));
-        assert_eq!(orders, [Order::Abandon(Fence(7), Abandoned::TimedOut)]);
+        assert_eq!(orders, [DriverAction::Abandon(Fence(7), Abandoned::TimedOut)]);
         assert_eq!((protocol.step(at(799)), protocol.wake_at()), (Vec::new(), at(800)));
         if handler_stops {
-            protocol.stopped(Fence(7));
+            protocol.on_stopped(Fence(7));
         }
         let orders = protocol.step(at(if handler_stops { 799 } else { 800 }));
         let Some((_, Request::BatchUpdateJobStatus(updates))) =
-            find(&orders, "BATCH_UPDATE_JOB_STATUS")
+            find_call(&orders, "BATCH_UPDATE_JOB_STATUS")
         else {
             panic!("nothing is reported: {orders:?}")
         };
@@ -507,16 +529,16 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
             updates.iter().map(|it| (it.fence, it.verdict.error.as_deref())).collect();
         assert_eq!(actual, [(Fence(7), Some("timed out after 500ms"))]);
         // A late result is ignored.
-        protocol.ended(Fence(7), done(), at(801));
-        assert!(find(&protocol.step(at(801)), "BATCH_UPDATE_JOB_STATUS").is_none());
+        protocol.on_finished(Fence(7), success(), at(801));
+        assert!(find_call(&protocol.step(at(801)), "BATCH_UPDATE_JOB_STATUS").is_none());
     }
 }
 
 /// Responds to the next heartbeat with `answer`, without delay.
-fn beat(protocol: &mut WorkerProtocol, answer: Reply) -> Request {
+fn respond_to_heartbeat(protocol: &mut WorkerProtocol, answer: Reply) -> Request {
     let now = protocol.session.heartbeat_due;
-    let (ask, request) = find(&protocol.step(now), "HEARTBEAT").unwrap();
-    protocol.on_response(ask, Ok(answer), now);
+    let (tag, request) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
+    protocol.on_response(tag, Ok(answer), now);
     request
 }
 
@@ -531,28 +553,32 @@ fn ack_with(intake: Intake, withdrawn: &[(u64, Option<Status>)]) -> Reply {
 
 #[test]
 fn heartbeat_names_what_runs_and_what_is_withdrawn_is_ended_with_the_reason() {
-    let (mut protocol, _) = working(&[7, 8, 9]);
+    let (mut protocol, _) = busy_worker(&[7, 8, 9]);
     let over = [(7, Some(Status::Cancelled)), (9, None), (4, Some(Status::Cancelled))];
-    let Request::Heartbeat { held, .. } = beat(&mut protocol, ack_with(Intake::Open, &over)) else {
+    let Request::Heartbeat { held, .. } =
+        respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &over))
+    else {
         panic!("no heartbeat")
     };
     assert_eq!(held.iter().map(|(_, fence)| fence.0).collect::<Vec<_>>(), [7, 8, 9]);
     let orders = protocol.step(at(1003));
-    assert!(orders.contains(&Order::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
-    assert!(orders.contains(&Order::Abandon(Fence(9), Abandoned::TakenAway)), "{orders:?}");
-    assert_eq!(names(&orders).iter().filter(|name| **name == "abandon").count(), 2);
+    assert!(orders.contains(&DriverAction::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
+    assert!(orders.contains(&DriverAction::Abandon(Fence(9), Abandoned::TakenAway)), "{orders:?}");
+    assert_eq!(request_names(&orders).iter().filter(|name| **name == "abandon").count(), 2);
     // A late result is ignored.
-    protocol.ended(Fence(7), done(), at(1004));
-    assert!(find(&protocol.step(at(1004)), "BATCH_UPDATE_JOB_STATUS").is_none());
+    protocol.on_finished(Fence(7), success(), at(1004));
+    assert!(find_call(&protocol.step(at(1004)), "BATCH_UPDATE_JOB_STATUS").is_none());
 }
 
 #[test]
 fn heartbeats_rotate_through_many_jobs() {
     let fences: Vec<u64> = (1..=600).collect();
-    let (mut protocol, _) = working(&fences);
+    let (mut protocol, _) = busy_worker(&fences);
     let mut named = BTreeSet::new();
     for _ in 0..3 {
-        let Request::Heartbeat { held, .. } = beat(&mut protocol, ack()) else { panic!() };
+        let Request::Heartbeat { held, .. } = respond_to_heartbeat(&mut protocol, ack()) else {
+            panic!()
+        };
         assert!(held.len() <= crate::wire::message::HELD_MAX);
         named.extend(held.into_iter().map(|(_, fence)| fence.0));
     }
@@ -562,22 +588,23 @@ fn heartbeats_rotate_through_many_jobs() {
 #[test]
 fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
     for resumed in [false, true] {
-        let (mut protocol, _) = working(&[7]);
-        beat(&mut protocol, ack_with(Intake::Drain, &[]));
-        let Request::Heartbeat { draining, .. } = beat(&mut protocol, ack_with(Intake::Drain, &[]))
+        let (mut protocol, _) = busy_worker(&[7]);
+        respond_to_heartbeat(&mut protocol, ack_with(Intake::Drain, &[]));
+        let Request::Heartbeat { draining, .. } =
+            respond_to_heartbeat(&mut protocol, ack_with(Intake::Drain, &[]))
         else {
             panic!()
         };
         assert!(draining && protocol.stop.is_none(), "what runs has all the time it needs");
         if resumed {
-            beat(&mut protocol, ack());
+            respond_to_heartbeat(&mut protocol, ack());
         }
         let now = protocol.session.heartbeat_due;
-        protocol.ended(Fence(7), done(), now);
-        let (report, _) = find(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
+        protocol.on_finished(Fence(7), success(), now);
+        let (report, _) = find_call(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
         protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), now);
         let orders = protocol.step(now);
-        let Some((release, _)) = find(&orders, "RELEASE_JOBS") else {
+        let Some((release, _)) = find_call(&orders, "RELEASE_JOBS") else {
             assert!(resumed, "{orders:?}");
             continue;
         };
@@ -590,40 +617,40 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
 
 #[test]
 fn of_two_workers_of_a_name_the_older_ends_and_the_newer_goes_on() {
-    let (mut protocol, _) = working(&[7]);
+    let (mut protocol, _) = busy_worker(&[7]);
     let now = protocol.session.heartbeat_due;
-    let (ask, _) = find(&protocol.step(now), "HEARTBEAT").unwrap();
+    let (tag, _) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
     let newer = Refusal {
         incarnation: Some(Incarnation(99)),
         ..Refusal::failed_precondition("a higher one has registered")
     };
-    protocol.on_response(ask, Err(refused(newer.clone())), now);
+    protocol.on_response(tag, Err(rejection(newer.clone())), now);
     assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Superseded));
-    assert_eq!(names(&protocol.step(now)), ["abandon"], "and registers no more");
+    assert_eq!(request_names(&protocol.step(now)), ["abandon"], "and registers no more");
     // A new worker does not stop, because the clock may have been set back since its predecessor
     // started.
-    let (mut new, ask) = registering();
-    new.on_response(ask, Err(refused(newer)), at(1));
+    let (mut new, tag) = registering_worker();
+    new.on_response(tag, Err(rejection(newer)), at(1));
     assert!(new.stop_report().is_none());
     assert!(new.incarnation > Incarnation(99));
 }
 
 #[test]
 fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
-    let (mut protocol, _) = working(&[7]);
+    let (mut protocol, _) = busy_worker(&[7]);
     protocol.queue_progress(Fence(7), (40, "half".into()), at(10));
     protocol.queue_progress(Fence(1), (40, "of nothing".into()), at(10));
     let orders = protocol.step(at(10));
-    let Some((ask, Request::ReportProgress(report))) = find(&orders, "REPORT_PROGRESS") else {
+    let Some((tag, Request::ReportProgress(report))) = find_call(&orders, "REPORT_PROGRESS") else {
         panic!("{orders:?}")
     };
     assert_eq!((report.fence, report.percent, report.note.as_str()), (Fence(7), 40, "half"));
     let before = protocol.session.heartbeat_due;
-    protocol.on_response(ask, Err(refused(Refusal::stale_fence("over"))), at(20));
+    protocol.on_response(tag, Err(rejection(Refusal::stale_fence("over"))), at(20));
     assert!(before > at(20) && protocol.session.heartbeat_due == at(20));
     protocol.queue_progress(Fence(7), (100, String::new()), at(30));
-    protocol.ended(Fence(7), done(), at(31));
-    let orders = names(&protocol.step(at(31)));
+    protocol.on_finished(Fence(7), success(), at(31));
+    let orders = request_names(&protocol.step(at(31)));
     let place = |name| orders.iter().position(|it| *it == name);
     assert!(place("REPORT_PROGRESS").unwrap() < place("BATCH_UPDATE_JOB_STATUS").unwrap());
 }
@@ -631,9 +658,9 @@ fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
 #[test]
 fn extension_postpones_the_timeout() {
     let limited = Assignment { timeout_ms: Some(500), ..assignment(7) };
-    let mut protocol = assigned(vec![limited], at(100));
+    let mut protocol = worker_with_assignments(vec![limited], at(100));
     protocol.step(at(100));
-    protocol.extend(Fence(7), Duration::from_millis(200));
-    assert!(!names(&protocol.step(at(799))).contains(&"abandon"));
-    assert!(names(&protocol.step(at(800))).contains(&"abandon"));
+    protocol.extend_timeout(Fence(7), Duration::from_millis(200));
+    assert!(!request_names(&protocol.step(at(799))).contains(&"abandon"));
+    assert!(request_names(&protocol.step(at(800))).contains(&"abandon"));
 }

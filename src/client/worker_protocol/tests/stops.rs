@@ -6,13 +6,13 @@ use super::*;
 /// worker is declared lost, and must not lose an attempt.
 #[test]
 fn stop_deregisters_the_incarnation_that_held_jobs() {
-    let (mut protocol, _) = working(&[4096]);
-    let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.on_response(beat, Err(over()), at(1001));
+    let (mut protocol, _) = busy_worker(&[4096]);
+    let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
+    protocol.on_response(beat, Err(incarnation_ended_error()), at(1001));
     protocol.stop(at(1001).after(GRACE));
     let orders = protocol.step(at(1001));
-    assert_eq!(names(&orders), ["abandon", "RELEASE_JOBS"]);
-    let Some((ask, Request::ReleaseJobs(release))) = find(&orders, "RELEASE_JOBS") else {
+    assert_eq!(request_names(&orders), ["abandon", "RELEASE_JOBS"]);
+    let Some((ask, Request::ReleaseJobs(release))) = find_call(&orders, "RELEASE_JOBS") else {
         panic!("it says goodbye")
     };
     assert!(release.leaving && release.incarnation == Incarnation(1));
@@ -25,45 +25,45 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
 #[test]
 fn worker_that_stops_while_it_may_be_registered_finds_out_and_leaves() {
     let mut protocol = protocol(1);
-    let (ask, first) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    let (ask, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));
     protocol.on_response(ask, Err(Error::Unknown(Box::<Story>::default())), at(20));
-    assert_eq!(names(&protocol.step(at(20))), Vec::<&str>::new());
+    assert_eq!(request_names(&protocol.step(at(20))), Vec::<&str>::new());
     let due = protocol.wake_at();
-    let (ask, again) = find(&protocol.step(due), "REGISTER_WORKER").unwrap();
+    let (ask, again) = find_call(&protocol.step(due), "REGISTER_WORKER").unwrap();
     assert_eq!(first, again);
     protocol.on_response(ask, Ok(Reply::Registered), due);
     let orders = protocol.step(due);
-    assert!(names(&orders).contains(&"RELEASE_JOBS"), "{:?}", names(&orders));
+    assert!(request_names(&orders).contains(&"RELEASE_JOBS"), "{:?}", request_names(&orders));
 }
 
 #[test]
 fn worker_that_leaves_sends_heartbeats_until_that_is_answered() {
-    let (mut protocol, _) = working(&[7]);
+    let (mut protocol, _) = busy_worker(&[7]);
     protocol.stop(at(10));
-    assert_eq!(names(&protocol.step(at(10))), ["abandon", "RELEASE_JOBS", "HEARTBEAT"]);
-    assert_eq!(names(&protocol.step(at(1010))), ["HEARTBEAT"]);
+    assert_eq!(request_names(&protocol.step(at(10))), ["abandon", "RELEASE_JOBS", "HEARTBEAT"]);
+    assert_eq!(request_names(&protocol.step(at(1010))), ["HEARTBEAT"]);
 }
 
 #[test]
 fn graceful_stop_finishes_jobs_and_deregisters() {
-    let (mut protocol, reserve) = working(&[1, 2]);
+    let (mut protocol, reserve) = busy_worker(&[1, 2]);
     protocol.stop(at(100).after(GRACE));
     let orders = protocol.step(at(100));
-    let Some((_, Request::Heartbeat { draining, .. })) = find(&orders, "HEARTBEAT") else {
+    let Some((_, Request::Heartbeat { draining, .. })) = find_call(&orders, "HEARTBEAT") else {
         panic!("the leader hears at once: {orders:?}")
     };
     assert!(draining);
     // A job that was in transit does not start. Leaving releases it.
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(3)])), at(110));
-    assert_eq!(names(&protocol.step(at(110))), Vec::<&str>::new());
-    protocol.ended(Fence(1), done(), at(200));
-    protocol.ended(Fence(2), done(), at(200));
-    let (report, _) = find(&protocol.step(at(200)), "BATCH_UPDATE_JOB_STATUS").unwrap();
-    assert_eq!(names(&protocol.step(at(210))), Vec::<&str>::new(), "the report first");
+    assert_eq!(request_names(&protocol.step(at(110))), Vec::<&str>::new());
+    protocol.on_finished(Fence(1), success(), at(200));
+    protocol.on_finished(Fence(2), success(), at(200));
+    let (report, _) = find_call(&protocol.step(at(200)), "BATCH_UPDATE_JOB_STATUS").unwrap();
+    assert_eq!(request_names(&protocol.step(at(210))), Vec::<&str>::new(), "the report first");
     protocol.on_response(report, Ok(Reply::Updated(vec![Ok(()), Ok(())])), at(220));
     let Some((release, Request::ReleaseJobs(gives))) =
-        find(&protocol.step(at(220)), "RELEASE_JOBS")
+        find_call(&protocol.step(at(220)), "RELEASE_JOBS")
     else {
         panic!()
     };
@@ -76,23 +76,23 @@ fn graceful_stop_finishes_jobs_and_deregisters() {
 
 #[test]
 fn expired_grace_period_releases_remaining_jobs() {
-    let (mut protocol, _) = working(&[1, 2]);
+    let (mut protocol, _) = busy_worker(&[1, 2]);
     protocol.stop(at(100).after(GRACE));
     for second in 1..=10 {
         let now = at(second * 1000);
-        if let Some((beat, _)) = find(&protocol.step(now), "HEARTBEAT") {
+        if let Some((beat, _)) = find_call(&protocol.step(now), "HEARTBEAT") {
             protocol.on_response(beat, Ok(ack()), now);
         }
     }
     let orders = protocol.step(at(10_100));
-    assert_eq!(names(&orders)[..2], ["abandon", "abandon"]);
-    let Some((release, Request::ReleaseJobs(gives))) = find(&orders, "RELEASE_JOBS") else {
+    assert_eq!(request_names(&orders)[..2], ["abandon", "abandon"]);
+    let Some((release, Request::ReleaseJobs(gives))) = find_call(&orders, "RELEASE_JOBS") else {
         panic!()
     };
     assert!(gives.leaving);
     // A failed leave request is retried for a while.
-    protocol.on_response(release, Err(unreachable()), at(11_000));
-    assert!(names(&protocol.step(at(11_100))).contains(&"RELEASE_JOBS"));
+    protocol.on_response(release, Err(unreachable_error()), at(11_000));
+    assert!(request_names(&protocol.step(at(11_100))).contains(&"RELEASE_JOBS"));
     protocol.step(at(16_100));
     assert_eq!(protocol.stop_report().unwrap().abandoned, 2);
 }
@@ -100,24 +100,24 @@ fn expired_grace_period_releases_remaining_jobs() {
 #[test]
 fn worker_that_never_registered_stops_at_once() {
     let mut protocol = protocol(1);
-    let (ask, _) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
+    let (ask, _) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));
     protocol.step(at(10));
     assert!(protocol.stop_report().is_none(), "the registration on its way may yet be taken");
-    protocol.on_response(ask, Err(unreachable()), at(20));
+    protocol.on_response(ask, Err(unreachable_error()), at(20));
     protocol.step(at(20));
     assert!(protocol.stop_report().is_some());
 }
 
 #[test]
 fn job_that_comes_though_the_worker_drains_goes_back_after_another_heartbeat() {
-    let (mut protocol, _) = working(&[7]);
+    let (mut protocol, _) = busy_worker(&[7]);
     protocol.stop(at(10).after(GRACE));
     for fence in [None, Some(8)] {
         fence.into_iter().for_each(|fence| protocol.receive(assignment(fence)));
         let orders = protocol.step(at(10));
-        assert_eq!(names(&orders), ["HEARTBEAT"]);
+        assert_eq!(request_names(&orders), ["HEARTBEAT"]);
         protocol.on_response(calls(&orders)[0].0, Ok(ack()), at(10));
     }
-    assert_eq!(names(&protocol.step(at(10))), ["RELEASE_JOBS"]);
+    assert_eq!(request_names(&protocol.step(at(10))), ["RELEASE_JOBS"]);
 }

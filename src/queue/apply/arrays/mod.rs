@@ -24,7 +24,7 @@ impl Job {
     }
 
     /// Returns an error message if this job is an array, and `new` is not its next element.
-    pub(super) fn element_fault(&self, new: &NewJob) -> Option<String> {
+    pub(super) fn element_error(&self, new: &NewJob) -> Option<String> {
         let members = self.members().filter(|_| self.is_array())?;
         let is_nested = new.options.as_ref().is_some_and(|it| it.array_size().is_some());
         let is_next = !members.closed && new.id == element_id(self.id, members.submitted());
@@ -36,11 +36,11 @@ impl Job {
 
 impl Machine {
     /// Closes an array once all its elements have been submitted.
-    pub(super) fn close_if_whole(&mut self, id: JobId) {
+    pub(super) fn close_if_complete(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
         let size = job.options().array_size().map(u64::from);
         if size.is_some() && size == job.members().map(Members::submitted) {
-            self.change(id, |job| job.with_members(|members| members.closed = true));
+            self.change_job(id, |job| job.with_members(|members| members.closed = true));
         }
     }
 
@@ -68,20 +68,20 @@ impl Machine {
         } else {
             End { error: None, ..End::decided(Status::Completed, "") }
         };
-        self.end(id, end, events);
+        self.finish_job(id, end, events);
         // Releasing a pending job would make it ready for a worker, so this comes second.
-        self.change(id, |job| job.release_callback(true));
+        self.change_job(id, |job| job.release_callback(true));
     }
 
     /// Retries jobs, unless `ids` has an array but none of its elements. That array would fail
     /// again at once, so nothing changes, and the client repeats the request with the elements.
-    pub(in crate::queue) fn retry_unless_bare_array(
+    pub(in crate::queue) fn retry_checking_arrays(
         &mut self,
         ids: &[JobId],
         mode: RetryMode,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        let Some(array) = self.bare_array(ids) else {
+        let Some(array) = self.array_without_elements(ids) else {
             return Outcome::Retried(self.retry(ids, mode, events));
         };
         let reason = format!(
@@ -91,7 +91,7 @@ impl Machine {
         Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason)); ids.len()])
     }
 
-    fn bare_array(&self, ids: &[JobId]) -> Option<JobId> {
+    fn array_without_elements(&self, ids: &[JobId]) -> Option<JobId> {
         let jobs = || ids.iter().filter_map(|id| self.jobs.get(id));
         let arrays = jobs().filter(|job| job.is_array() && job.status != Status::Completed);
         let mut arrays = arrays.map(|job| job.id).filter(|id| !self.is_hidden(*id)).peekable();

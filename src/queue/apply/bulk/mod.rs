@@ -35,7 +35,7 @@ impl Machine {
     }
 
     /// Returns whether a bulk operation prevents this queue's jobs from starting.
-    pub(in crate::queue) fn is_held_for_bulk(&self, queue: &QueueName) -> bool {
+    pub(in crate::queue) fn is_blocked_by_bulk(&self, queue: &QueueName) -> bool {
         self.bulk.is_changing(queue) && !is_planted(Bug::BulkStartsJobs)
     }
 
@@ -61,7 +61,7 @@ impl Machine {
         let is_admin = |token| self.keys.get(&token).is_some_and(|it| it.new.role == Role::Admin);
         let by_admin = self.by.as_ref().and_then(|by| by.token).is_none_or(is_admin);
         let may_displace = |token| by_admin && !is_admin(token);
-        if !self.bulk.make_room(part.operation, self.jobs.len() + SPARE_IDS_MAX, may_displace) {
+        if !self.bulk.evict_for(part.operation, self.jobs.len() + SPARE_IDS_MAX, may_displace) {
             return BulkOutcome::Exhausted;
         }
         let (action, by) = (part.action, self.by.clone());
@@ -126,10 +126,11 @@ impl Machine {
         let Some((_, id)) = oldest else { return false };
         let mut operation = self.bulk.remove(id).expect("a running operation exists");
         let (items, ids): (Vec<u32>, Vec<JobId>) =
-            self.take_step(&mut operation).into_iter().unzip();
+            self.take_next_chunk(&mut operation).into_iter().unzip();
         let action = operation.header.action;
         let by = operation.header.by.clone().map(|by| By { token: None, ..by });
-        let rejections = self.on_behalf_of(by, |machine| machine.act(action, &ids, events));
+        let rejections =
+            self.on_behalf_of(by, |machine| machine.apply_action(action, &ids, events));
         self.dependencies.end_search();
         for rejected in items.into_iter().zip(rejections).filter_map(|(at, why)| Some((at, why?))) {
             operation.add(Record::Rejected(rejected));
@@ -144,7 +145,7 @@ impl Machine {
 
     /// Removes the jobs that this entry changes from an operation, and returns them with their
     /// positions in the client's list.
-    fn take_step(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
+    fn take_next_chunk(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
         let is_retry = operation.header.action.is_ordered_retry();
         let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
         // One job is never too much, so the step is not empty.
@@ -181,7 +182,7 @@ impl Machine {
     }
 
     /// Applies an action to jobs, and returns the rejection of each job that is unchanged.
-    fn act(
+    fn apply_action(
         &mut self,
         action: Action,
         ids: &[JobId],

@@ -2,9 +2,9 @@
 
 pub(super) mod stale_inputs;
 
-use crate::jobs::checkpoints::limits::{totals_fault, used_twice};
+use crate::jobs::checkpoints::limits::{duplicate_name_error, totals_error};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
-use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, other_kind};
+use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -13,7 +13,7 @@ use crate::types::JobId;
 
 /// Checkpoints may exceed the resident limit by this fraction of it. Submits cannot use that room,
 /// so the jobs of a full queue can still save their steps and finish.
-const HEADROOM_PART: u64 = 4;
+const HEADROOM_DIVISOR: u64 = 4;
 
 impl Machine {
     pub(in crate::queue) fn write_checkpoint(
@@ -28,20 +28,20 @@ impl Machine {
         {
             return CheckpointOutcome::NotRunning(Some(job.status));
         }
-        if let Some(fault) = write.fault() {
+        if let Some(fault) = write.validation_error() {
             return CheckpointOutcome::Invalid(fault);
         }
         let former = job.checkpoint_records().and_then(|it| it.get(&write.name));
         if let Some(conflict) = former.and_then(|former| conflict(former, write)) {
             return CheckpointOutcome::Conflict(conflict);
         }
-        let mut listing = job.listing(Vec::new());
+        let mut listing = job.to_listing(Vec::new());
         match (write.operation, former) {
             (Operation::ClaimStep, None) => {}
             (Operation::ClaimStep, Some(former)) => {
                 listing.checkpoints.push(former.saved.clone());
                 let record = Record { user: (write.fence, write.call), ..former.clone() };
-                self.change(write.job, |job| job.put_checkpoint(record));
+                self.change_job(write.job, |job| job.put_checkpoint(record));
             }
             (_, Some(former)) if is_repeated(former, write) => {}
             (Operation::SaveStep | Operation::SaveCursor, _) => {
@@ -50,7 +50,7 @@ impl Machine {
                     Ok(record) => record,
                     Err(rejection) => return rejection,
                 };
-                self.change(write.job, |job| {
+                self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
                         job.reset_attempt_count();
@@ -70,7 +70,7 @@ impl Machine {
     ) -> Result<Record, CheckpointOutcome> {
         let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
         let bytes = bytes + write.value.len() - former.map_or(0, |it| it.saved.value.len());
-        if let Some(fault) = totals_fault(&write.name, count + usize::from(former.is_none()), bytes)
+        if let Some(fault) = totals_error(&write.name, count + usize::from(former.is_none()), bytes)
         {
             return Err(CheckpointOutcome::Invalid(fault));
         }
@@ -86,7 +86,8 @@ impl Machine {
         };
         let position = former.map_or(count as u64, |former| former.position);
         let record = Record { saved, position, user: (write.fence, write.call) };
-        let growth = record.weight().saturating_sub(former.map_or(0, Record::weight));
+        let growth =
+            record.accounted_bytes().saturating_sub(former.map_or(0, Record::accounted_bytes));
         if growth > 0 && self.exceeds_headroom(growth) {
             return Err(CheckpointOutcome::Exhausted);
         }
@@ -96,12 +97,13 @@ impl Machine {
     /// Returns whether this many more bytes would exceed the resident limit and its headroom.
     pub(super) fn exceeds_headroom(&self, growth: u64) -> bool {
         let limit = self.limits.resident_bytes_max;
-        self.resident_bytes().saturating_add(growth) > limit.saturating_add(limit / HEADROOM_PART)
+        self.resident_bytes().saturating_add(growth)
+            > limit.saturating_add(limit / HEADROOM_DIVISOR)
     }
 
     pub(super) fn discard_checkpoints(&mut self, id: JobId) {
         if self.jobs.get(&id).is_some_and(|job| job.checkpoint_records().is_some()) {
-            self.change(id, |job| job.with_extra(|extra| extra.checkpoints = None));
+            self.change_job(id, |job| job.with_extra(|extra| extra.checkpoints = None));
         }
     }
 }
@@ -124,8 +126,10 @@ fn conflict(former: &Record, write: &CheckpointWrite) -> Option<String> {
     let Record { saved, user: (fence, call), .. } = former;
     let is_used = *fence == write.fence && *call != write.call;
     match write.operation {
-        operation if operation.kind() != saved.kind => Some(other_kind(saved)),
-        Operation::ClaimStep | Operation::SaveStep if is_used => Some(used_twice(&saved.name)),
+        operation if operation.kind() != saved.kind => Some(kind_mismatch_error(saved)),
+        Operation::ClaimStep | Operation::SaveStep if is_used => {
+            Some(duplicate_name_error(&saved.name))
+        }
         Operation::ClaimStep => None,
         _ if is_repeated(former, write) => None,
         Operation::SaveStep if is_planted(Bug::StepOverwritten) => None,

@@ -99,7 +99,7 @@ impl Machine {
             job.run.is_some() && job.extra.as_ref().is_some_and(|extra| !extra.has_stale_inputs)
         };
         if self.level >= Level::PLACEMENT && self.jobs.get(&id).is_some_and(|it| is_unmarked(it)) {
-            self.change(id, |job| job.with_extra(|extra| extra.has_stale_inputs = true));
+            self.change_job(id, |job| job.with_extra(|extra| extra.has_stale_inputs = true));
         }
     }
 
@@ -118,7 +118,7 @@ impl Machine {
 }
 
 /// Returns the ending of a pending job that [`Machine::needs_restart`].
-pub(in crate::queue) fn stale_checkpoints(id: JobId) -> End {
+pub(in crate::queue) fn stale_checkpoints_end(id: JobId) -> End {
     let error = stale_error(id, "after this job had started, so its saved steps and cursors are");
     End::decided(Status::Failed, &error)
 }

@@ -51,7 +51,7 @@ impl Machine {
                     .into(),
             ));
         }
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             job.with_extra(|extra| {
                 let submitted = extra.submitted.take().or(extra.options.take());
                 let submitted: Arc<Options> = submitted.unwrap_or_default();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::jobs::job::{ERROR_BYTES_MAX, Status, StatusUpdate, Verdict};
 use crate::phrases::COMPLETED_LATE;
 use crate::queue::apply::results::split_output;
-use crate::queue::job::{End, cut};
+use crate::queue::job::{End, truncate};
 use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
 use crate::queue::machine::Machine;
 use crate::types::Level;
@@ -24,21 +24,22 @@ impl Machine {
                 return;
             }
             let error = ending.error.as_deref().unwrap_or_default();
-            let error = Some(with_note(error, completed, ERROR_BYTES_MAX));
+            let error = Some(with_completed_note(error, completed, ERROR_BYTES_MAX));
             let end = End { reported: false, error, ..End::reported(&short.verdict) };
             let ending = Arc::new(end.at(ending.order, ending.finished_ms));
-            self.change(update.job, |job| job.ending = Some(ending));
+            self.change_job(update.job, |job| job.ending = Some(ending));
         } else {
             let last = job.extra.as_ref().and_then(|extra| extra.past.back());
             let is_open = last.is_some_and(|past| past.fence == update.fence && !past.reported);
             if job.status != Status::Pending || has_output || !is_open {
                 return;
             }
-            self.change(update.job, |job| {
+            self.change_job(update.job, |job| {
                 job.with_extra(|extra| {
                     if let Some(past) = extra.past.back_mut() {
                         past.exit_code = exit_code;
-                        past.error = with_note(&past.error, completed, PAST_ERROR_BYTES_MAX);
+                        past.error =
+                            with_completed_note(&past.error, completed, PAST_ERROR_BYTES_MAX);
                     }
                 });
             });
@@ -49,10 +50,10 @@ impl Machine {
 }
 
 /// Appends [`COMPLETED_LATE`] to an error if the attempt completed, shortening the error to fit.
-fn with_note(error: &str, completed: bool, bytes_max: usize) -> Box<str> {
+fn with_completed_note(error: &str, completed: bool, bytes_max: usize) -> Box<str> {
     if !completed || COMPLETED_LATE.is_in(error) {
         return error.into();
     }
     let note = COMPLETED_LATE.text();
-    [cut(error, bytes_max - note.len()), note].concat().into()
+    [truncate(error, bytes_max - note.len()), note].concat().into()
 }

@@ -120,7 +120,7 @@ impl Machine {
         let blame = |id: JobId| {
             crash.zip(self.jobs.get(&id)).map_or(Blame::Spared, |(crash, job)| crash.blame(job))
         };
-        let stopping = self.stopping.of_worker(&worker.id).map(|it| (it.fence, it.job));
+        let stopping = self.stopping.by_worker(&worker.id).map(|it| (it.fence, it.job));
         let all = worker.running.iter().map(|(fence, job)| (*fence, *job)).chain(stopping);
         let detached = all.filter_map(|(fence, job)| {
             let lease_ms = match self.leases.get(job) {
@@ -245,7 +245,7 @@ impl Machine {
             return self.end_stop(job, fence);
         }
         let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
-        self.requeue_lost(job, Loss::Died { blame, fate, last: &mut None }, events);
+        self.requeue_lost(job, Loss::Died { blame, cause: fate, last: &mut None }, events);
     }
 }
 

@@ -37,8 +37,8 @@ impl Machine {
     }
 
     /// Returns what a live worker has free.
-    pub(in crate::queue) fn room(&self, worker: &Worker) -> Room {
-        self.allocations.room(&worker.id, worker.slots - self.occupied_slots(worker))
+    pub(in crate::queue) fn free_capacity(&self, worker: &Worker) -> Room {
+        self.allocations.free_capacity(&worker.id, worker.slots - self.occupied_slots(worker))
     }
 
     pub(in crate::queue) fn hardware(&self) -> &Hardware {
@@ -49,7 +49,7 @@ impl Machine {
     }
 
     /// Returns whether a worker accepts a job, whatever the amounts that the job needs.
-    pub(crate) fn serves(&self, worker: &Worker, job: &Job) -> bool {
+    pub(crate) fn accepts_job(&self, worker: &Worker, job: &Job) -> bool {
         self.registry.accepts(worker, Some(&job.queue), &job.class(), &job.size())
     }
 
@@ -72,7 +72,8 @@ impl Machine {
 
     /// Returns whether a job of this size fits now on a worker that has a free slot.
     pub(in crate::queue) fn has_room(&self, worker: &Worker, size: &Size) -> bool {
-        size.is_plain() || self.is_large_enough(worker, size) && self.room(worker).fits(size)
+        size.is_plain()
+            || self.is_large_enough(worker, size) && self.free_capacity(worker).fits(size)
     }
 
     /// Reserves a job's size on a worker that has room for it.
@@ -86,7 +87,7 @@ impl Machine {
     }
 
     /// Returns an error message if a new job would exceed [`SIZES_MAX`].
-    pub(super) fn size_fault(&self, new: &NewJob) -> Option<String> {
+    pub(super) fn size_limit_error(&self, new: &NewJob) -> Option<String> {
         let (size, sizes) = (new.options.as_ref()?.size(), self.indexes.sizes());
         let is_full = self.level < Level::PLACEMENT && sizes.len() >= SIZES_MAX;
         (is_full && !size.is_plain() && !sizes.contains(&size)).then(|| {
@@ -103,7 +104,7 @@ impl Machine {
         if usage.is_empty() || !self.jobs.get(&id).is_some_and(|job| is_new(job)) {
             return;
         }
-        self.change(id, |job| {
+        self.change_job(id, |job| {
             job.with_extra(|extra| {
                 let mut all = std::mem::take(&mut extra.usage).into_vec();
                 all.insert(

@@ -28,7 +28,7 @@ fn stamped(command: Command) -> Stamped {
     Stamped { now: Millis(1_700_000_000_000), command }
 }
 
-fn asks(number: u64, retries: u32) -> NewJob {
+fn job_with_retries(number: u64, retries: u32) -> NewJob {
     let options = Options { retries, priority: 0, ..Options::default() };
     command_with(number, options)
 }
@@ -49,7 +49,7 @@ fn fire(next_ms: Option<Millis>) -> CronFire {
     CronFire { name: name(), created: Index(4), slot_ms: Millis(7), next_ms, left_out: None }
 }
 
-fn by(token: Option<&str>, command: Command) -> Command {
+fn on_behalf_of(token: Option<&str>, command: Command) -> Command {
     let token = token.map(|id| id.parse().unwrap());
     Command::By(By { name: "alice".into(), token }, Box::new(command))
 }
@@ -99,10 +99,19 @@ fn samples() -> Vec<Stamped> {
             percent: 40,
             note: "half".into(),
         }),
-        Command::SubmitJob(vec![asks(1, 3), command(2), asks(3, 3), asks(4, 4)]),
-        Command::SubmitAtomic(vec![asks(1, 3), payload(2, "mail", b"x"), asks(3, 3)]),
+        Command::SubmitJob(vec![
+            job_with_retries(1, 3),
+            command(2),
+            job_with_retries(3, 3),
+            job_with_retries(4, 4),
+        ]),
+        Command::SubmitAtomic(vec![
+            job_with_retries(1, 3),
+            payload(2, "mail", b"x"),
+            job_with_retries(3, 3),
+        ]),
         Command::SubmitAtomic(vec![]),
-        add_cron(NewCron { options: asks(1, 3).options, ..cron("c", Missed::Once) }),
+        add_cron(NewCron { options: job_with_retries(1, 3).options, ..cron("c", Missed::Once) }),
         add_cron(NewCron {
             body: Body::Payload(Bytes::from_static(b"\0\xff")),
             ..cron("c", Missed::All)
@@ -115,8 +124,11 @@ fn samples() -> Vec<Stamped> {
         Command::ChangeKeys(KeyChange::Add(Box::new(token("k7qm2xpa")))),
         Command::ChangeKeys(KeyChange::Revoke(token("k7qm2xpa").id)),
         Command::ChangeKeys(KeyChange::Required(true)),
-        by(None, Command::CancelJob(vec![id(1)])),
-        by(Some("k7qm2xpa"), Command::RegisterWorker(registration("w", 7, 4, Serves::Commands))),
+        on_behalf_of(None, Command::CancelJob(vec![id(1)])),
+        on_behalf_of(
+            Some("k7qm2xpa"),
+            Command::RegisterWorker(registration("w", 7, 4, Serves::Commands)),
+        ),
     ]
     .map(stamped)
     .into()
@@ -157,7 +169,7 @@ fn submit_has_the_bytes_that_logs_on_disk_hold() {
 #[test]
 fn options_follow_the_body_in_the_bytes_that_logs_on_disk_hold() {
     // These bytes are also fixed.
-    let bytes = encode(&stamped(Command::SubmitJob(vec![asks(1, 3)])));
+    let bytes = encode(&stamped(Command::SubmitJob(vec![job_with_retries(1, 3)])));
     assert!(bytes.ends_with(b"\xa11\x82\xa8priority\x00\xa7retries\x03"), "{bytes:?}");
     let bytes = encode(&stamped(Command::Tick));
     assert!(bytes.ends_with(&[10, 0xc0]), "{bytes:?}");
@@ -177,7 +189,11 @@ fn options_follow_the_body_in_the_bytes_that_logs_on_disk_hold() {
 
 #[test]
 fn decoded_jobs_share_equal_options() {
-    let bytes = encode(&stamped(Command::SubmitJob(vec![asks(1, 3), command(2), asks(3, 3)])));
+    let bytes = encode(&stamped(Command::SubmitJob(vec![
+        job_with_retries(1, 3),
+        command(2),
+        job_with_retries(3, 3),
+    ])));
     let Ok(Stamped { command: Command::SubmitJob(jobs), .. }) = decode(&bytes) else {
         panic!("a submit")
     };

@@ -28,14 +28,14 @@ fn sample() -> Machine {
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("mail"), queue("post")])));
     rig.register(registration("gone", 1, 1, Serves::Commands));
     rig.register(registration("gone", 2, 1, Serves::Commands));
-    rig.lose("gone", 2);
+    rig.lose_worker("gone", 2);
     rig.assign(vec![pair(1, "a", 1), pair(2, "a", 1), pair(3, "a", 1), pair(10, "m", 1)]);
     for number in [1, 2] {
         let fence = rig.machine.job(id(number)).unwrap().fence().unwrap();
         rig.report(update(number, fence, number == 1));
     }
     rig.cancel(4);
-    rig.lose("a", 1);
+    rig.lose_worker("a", 1);
     rig.register(registration("a", 2, 2, Serves::Commands));
     rig.assign_one(3, "a", 2);
     let asked = |number, options| NewJob {

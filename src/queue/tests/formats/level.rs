@@ -13,7 +13,7 @@ use crate::queue::tests::builders::{command, command_with, id, update, worker};
 use crate::queue::tests::rig::{Rig, restore, restored};
 use crate::types::{Fence, Incarnation, JobId, Level, Millis};
 
-fn limited(number: u64, interruptions: Option<u32>) -> NewJob {
+fn job_with_interruption_limit(number: u64, interruptions: Option<u32>) -> NewJob {
     let options = Options { interruptions, ..Options::default() };
     command_with(number, options)
 }
@@ -25,7 +25,7 @@ fn interrupt(rig: &mut Rig, number: u64, after_ms: u64) {
     assert_eq!(rig.release("w", 1, &[(number, fence)], false), 1);
 }
 
-fn interrupted(rig: &Rig, job: JobId) -> Option<(u32, u64, Option<u32>)> {
+fn interruption_state(rig: &Rig, job: JobId) -> Option<(u32, u64, Option<u32>)> {
     rig.machine.why(job).unwrap().reasons.into_iter().find_map(|reason| {
         let Reason::Interrupted { times, lasted_ms, limit } = reason else { return None };
         Some((times, lasted_ms, limit))
@@ -39,26 +39,26 @@ fn interruptions_count_from_the_entry_on_that_raises_the_level() {
     rig.register_commands("w", 4);
     rig.submit(command(1));
     interrupt(&mut rig, 1, 30_000);
-    assert_eq!(interrupted(&rig, id(1)), None);
+    assert_eq!(interruption_state(&rig, id(1)), None);
     assert_eq!(rig.view(1).interrupted, 0);
-    rig.raise(Level::INTERRUPTIONS);
+    rig.raise_level(Level::INTERRUPTIONS);
     interrupt(&mut rig, 1, 20_000);
     interrupt(&mut rig, 1, 30_000);
     // A job that is released immediately does not count as interrupted.
     interrupt(&mut rig, 1, 999);
-    assert_eq!(interrupted(&rig, id(1)), Some((2, 30_000, None)));
+    assert_eq!(interruption_state(&rig, id(1)), Some((2, 30_000, None)));
     let view = rig.view(1);
     assert_eq!((view.interrupted, view.attempt, view.status), (2, 1, Status::Pending));
 }
 
 #[test]
 fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again() {
-    let mut rig = Rig::at(Level::INTERRUPTIONS);
+    let mut rig = Rig::at_level(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
-    assert_eq!(rig.submit(limited(1, Some(1))), SubmitOutcome::Created);
-    assert_eq!(rig.submit(limited(2, Some(0))), SubmitOutcome::Created);
+    assert_eq!(rig.submit(job_with_interruption_limit(1, Some(1))), SubmitOutcome::Created);
+    assert_eq!(rig.submit(job_with_interruption_limit(2, Some(0))), SubmitOutcome::Created);
     interrupt(&mut rig, 1, 5_000);
-    assert_eq!(interrupted(&rig, id(1)), Some((1, 5_000, Some(1))));
+    assert_eq!(interruption_state(&rig, id(1)), Some((1, 5_000, Some(1))));
     interrupt(&mut rig, 1, 5_000);
     let view = rig.view(1);
     assert_eq!((view.status, view.interrupted), (Status::Failed, 2));
@@ -77,10 +77,10 @@ fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again()
 /// The worker no longer holds the job when the job ends.
 #[test]
 fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
-    let mut rig = Rig::at(Level::INTERRUPTIONS);
+    let mut rig = Rig::at_level(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
     for number in [1, 2] {
-        rig.submit(limited(number, Some(0)));
+        rig.submit(job_with_interruption_limit(number, Some(0)));
     }
     let fence = rig.assign_one(1, "w", 1);
     rig.assign_one(2, "w", 1);
@@ -95,8 +95,8 @@ fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
 #[test]
 #[should_panic(expected = "the level falls")]
 fn level_never_falls() {
-    let mut rig = Rig::at(Level::NEWEST);
-    rig.raise(Level::FIRST);
+    let mut rig = Rig::at_level(Level::NEWEST);
+    rig.raise_level(Level::FIRST);
 }
 
 /// U6: an image is written in the format of its level, and every known format is readable.
@@ -110,7 +110,7 @@ fn image_has_the_form_of_its_level() {
     let version = |machine: &Machine| machine.records().next().unwrap()[3];
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION);
     assert_eq!(restored(&rig.machine), rig.machine);
-    rig.raise(Level::INTERRUPTIONS);
+    rig.raise_level(Level::INTERRUPTIONS);
     interrupt(&mut rig, 1, 2_000);
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION + 1);
     let restored = restore(rig.machine.records()).unwrap();
@@ -133,8 +133,10 @@ fn image_of_a_newer_program_is_refused_as_such() {
 /// U2, U7: an unknown option or command is rejected by name or number, never ignored.
 #[test]
 fn unknown_option_and_command_are_refused_by_name() {
-    let stamped =
-        Stamped { now: Millis(1), command: Command::SubmitJob(vec![limited(1, Some(3))]) };
+    let stamped = Stamped {
+        now: Millis(1),
+        command: Command::SubmitJob(vec![job_with_interruption_limit(1, Some(3))]),
+    };
     let bytes = codec::encode(&stamped);
     assert_eq!(codec::decode(&bytes).unwrap(), stamped);
     let place = bytes.windows(13).position(|window| window == b"interruptions").unwrap();
@@ -170,7 +172,7 @@ fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
         [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
     {
         let mut rig = Rig::new();
-        (founded.0..=Level::NEWEST.0).for_each(|level| rig.raise(Level(level)));
+        (founded.0..=Level::NEWEST.0).for_each(|level| rig.raise_level(Level(level)));
         rig.register_commands("w", 4);
         rig.submit(command(1));
         rig.assign_one(1, "w", 1);
@@ -182,7 +184,7 @@ fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
 
 #[test]
 fn setup_and_layout_survive_the_log_and_an_image() {
-    let mut rig = Rig::at(Level::COMMANDS);
+    let mut rig = Rig::at_level(Level::COMMANDS);
     rig.register_commands("w", 4);
     let setup = Setup {
         chdir: Some("/srv".into()),

@@ -91,7 +91,7 @@ fn rule(rng: &mut Rng) -> QueueChange {
 }
 
 /// Generates the next entry from the current state.
-pub(crate) fn next(rng: &mut Rng, machine: &Machine, numbers: &mut u64) -> Command {
+pub(crate) fn next_command(rng: &mut Rng, machine: &Machine, numbers: &mut u64) -> Command {
     let some = |rng: &mut Rng, numbers: u64| {
         let count = 1 + rng.below(40);
         let from = rng.below(numbers.max(1));
@@ -151,7 +151,7 @@ fn replay(seed: u64) -> u128 {
     for entry in 0..ENTRIES {
         let command = match entry {
             0 => Command::SetLimits(Limits { finished_count_max: 300, ..Limits::default() }),
-            _ => next(&mut rng, &machine, &mut numbers),
+            _ => next_command(&mut rng, &machine, &mut numbers),
         };
         now += rng.below(400);
         machine.apply(machine.applied_index().next(), &Stamped { now: Millis(now), command });

@@ -18,11 +18,11 @@ fn ids(numbers: &[u64]) -> JobIds {
     JobIds::new(numbers.iter().copied().map(id))
 }
 
-fn after(number: u64, others: &[u64]) -> NewJob {
+fn dependent(number: u64, others: &[u64]) -> NewJob {
     command_with(number, Options { after: ids(others), ..Options::default() })
 }
 
-fn after_or(number: u64, others: &[u64], policy: AfterFailed) -> NewJob {
+fn dependent_with_policy(number: u64, others: &[u64], policy: AfterFailed) -> NewJob {
     let options = Options { after: ids(others), after_failed: Some(policy), ..Options::default() };
     command_with(number, options)
 }
@@ -63,15 +63,15 @@ fn cancel(rig: &mut Rig, number: u64) {
 #[test]
 fn job_starts_after_all_prerequisites_complete() {
     let mut rig = rig();
-    rig.submit_all([command(1), command(2), after(3, &[1, 2]), command(4)]);
-    assert_eq!(rig.scheduled(), [id(1), id(2), id(4)]);
+    rig.submit_all([command(1), command(2), dependent(3, &[1, 2]), command(4)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1), id(2), id(4)]);
     assert_eq!(rig.assign(vec![pair(3, "w", 1)]), 0, "it cannot be given out");
     assert_eq!(rig.machine.counts().held, 1);
     rig.run(1, true);
-    assert_eq!(rig.scheduled(), [id(2), id(4)]);
+    assert_eq!(rig.scheduled_jobs(), [id(2), id(4)]);
     assert_eq!(rig.view(3).waits_for, 1);
     rig.run(2, true);
-    assert_eq!(rig.scheduled(), [id(3), id(4)], "it has kept its place");
+    assert_eq!(rig.scheduled_jobs(), [id(3), id(4)], "it has kept its place");
     assert_eq!(rig.machine.counts().held, 0);
     assert!(rig.machine.next_wake_ms().is_none(), "nothing is left to be done");
     restored(&rig.machine);
@@ -81,8 +81,11 @@ fn job_starts_after_all_prerequisites_complete() {
 fn failed_prerequisite_applies_the_policy() {
     let mut rig = rig();
     let first = command_with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
-    rig.submit_all([first, after(2, &[1])]);
-    rig.submit_all([after_or(3, &[1], AfterFailed::Cancel), after_or(4, &[1], AfterFailed::Run)]);
+    rig.submit_all([first, dependent(2, &[1])]);
+    rig.submit_all([
+        dependent_with_policy(3, &[1], AfterFailed::Cancel),
+        dependent_with_policy(4, &[1], AfterFailed::Run),
+    ]);
     rig.run(1, false);
     assert_eq!(rig.status(2), Status::Pending, "it has an attempt left");
     rig.run(1, false);
@@ -90,9 +93,9 @@ fn failed_prerequisite_applies_the_policy() {
         [Status::Failed, Status::Cancelled, Status::Pending]
     });
     assert_eq!(rig.error(2), format!("job {}, which it is after, failed", id(1)));
-    assert_eq!(rig.scheduled(), [id(4)]);
+    assert_eq!(rig.scheduled_jobs(), [id(4)]);
     // A cancelled prerequisite counts as failed.
-    rig.submit_all([command(5), after(6, &[5])]);
+    rig.submit_all([command(5), dependent(6, &[5])]);
     cancel(&mut rig, 5);
     assert_eq!(rig.error(6), format!("job {}, which it is after, was cancelled", id(5)));
 }
@@ -103,12 +106,16 @@ fn finished_prerequisite_counts_immediately() {
     rig.submit_all([command(1), command(2)]);
     rig.run(1, true);
     rig.run(2, false);
-    rig.submit_all([after(3, &[1]), after(4, &[1, 2]), after_or(5, &[2], AfterFailed::Run)]);
-    rig.submit_all([after_or(6, &[2], AfterFailed::Cancel)]);
-    assert_eq!(rig.scheduled(), [id(3), id(5)]);
+    rig.submit_all([
+        dependent(3, &[1]),
+        dependent(4, &[1, 2]),
+        dependent_with_policy(5, &[2], AfterFailed::Run),
+    ]);
+    rig.submit_all([dependent_with_policy(6, &[2], AfterFailed::Cancel)]);
+    assert_eq!(rig.scheduled_jobs(), [id(3), id(5)]);
     assert_eq!((rig.status(4), rig.status(6)), (Status::Failed, Status::Cancelled));
-    assert_eq!(rig.submit(after(4, &[1, 2])), SubmitOutcome::Known);
-    assert_eq!(rig.submit(after(4, &[1])), SubmitOutcome::AlreadyExists, "another content");
+    assert_eq!(rig.submit(dependent(4, &[1, 2])), SubmitOutcome::Known);
+    assert_eq!(rig.submit(dependent(4, &[1])), SubmitOutcome::AlreadyExists, "another content");
     restored(&rig.machine);
 }
 
@@ -116,14 +123,14 @@ fn finished_prerequisite_counts_immediately() {
 fn unknown_prerequisites_and_cycles_have_distinct_errors() {
     let mut rig = rig();
     let untied = |other| SubmitOutcome::Untied(Untied::NoPrerequisite(id(other)));
-    assert_eq!(rig.submit(after(1, &[9])), untied(9));
+    assert_eq!(rig.submit(dependent(1, &[9])), untied(9));
     let invalid = |outcome: &SubmitOutcome, part: &str| {
         let SubmitOutcome::Invalid(text) = outcome else { panic!("{outcome:?}") };
         assert!(text.contains(part), "{text}");
     };
-    invalid(&rig.submit(after(1, &[1])), "depend on itself");
+    invalid(&rig.submit(dependent(1, &[1])), "depend on itself");
     invalid(&rig.submit(member(1, 1)), "its own batch");
-    let many = after(200, &(0..65).collect::<Vec<_>>());
+    let many = dependent(200, &(0..65).collect::<Vec<_>>());
     invalid(&rig.submit(many), "at most 64");
 
     // Within one entry, prerequisites must come first. Wrong order and cycles are both reported.
@@ -131,14 +138,16 @@ fn unknown_prerequisites_and_cycles_have_distinct_errors() {
         let Outcome::Submitted(outcomes) = rig.apply(Command::SubmitJob(jobs)) else { panic!() };
         outcomes
     };
-    let outcomes = submit(&mut rig, vec![command(1), after(2, &[1]), after(3, &[2])]);
+    let outcomes = submit(&mut rig, vec![command(1), dependent(2, &[1]), dependent(3, &[2])]);
     assert!(outcomes.iter().all(|it| *it == SubmitOutcome::Created));
-    assert_eq!(rig.scheduled(), [id(1)]);
-    let outcomes = submit(&mut rig, vec![after(11, &[12]), command(12)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
+    let outcomes = submit(&mut rig, vec![dependent(11, &[12]), command(12)]);
     invalid(&outcomes[0], "later in the same request");
     assert_eq!(outcomes[1], SubmitOutcome::Created);
-    let outcomes =
-        submit(&mut rig, vec![after(21, &[23]), after(22, &[21]), after(23, &[22]), command(24)]);
+    let outcomes = submit(
+        &mut rig,
+        vec![dependent(21, &[23]), dependent(22, &[21]), dependent(23, &[22]), command(24)],
+    );
     invalid(&outcomes[0], "a cycle");
     invalid(&outcomes[1], "a cycle");
     invalid(&outcomes[2], "a cycle");
@@ -148,26 +157,26 @@ fn unknown_prerequisites_and_cycles_have_distinct_errors() {
     rig.run(1, true);
     let purged = rig.apply(Command::PurgeJob(vec![id(1)]));
     assert_eq!(purged, Outcome::Purged(vec![PurgeOutcome::Purged]));
-    assert_eq!(rig.submit(after(4, &[1])), untied(1));
+    assert_eq!(rig.submit(dependent(4, &[1])), untied(1));
 }
 
 #[test]
 fn many_dependents_resolve_over_several_entries() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
-    let jobs = (2..1002).map(|number| after(number, &[1])).collect();
+    let jobs = (2..1002).map(|number| dependent(number, &[1])).collect();
     rig.apply(Command::SubmitJob(jobs));
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, true));
-    assert_eq!(rig.scheduled().len(), DEPENDENTS_PER_ENTRY);
+    assert_eq!(rig.scheduled_jobs().len(), DEPENDENTS_PER_ENTRY);
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now)), "the leader is to go on");
     // The job is purged, resubmitted and fails. Dependents of the old job still see the old result.
     rig.apply(Command::PurgeJob(vec![id(1)]));
     rig.restore();
-    assert_eq!(rig.scheduled().len(), 2 * DEPENDENTS_PER_ENTRY);
-    assert_eq!(rig.settle(), 2);
-    assert_eq!(rig.scheduled().len(), 1000);
-    assert_eq!(rig.scheduled()[0], id(2));
+    assert_eq!(rig.scheduled_jobs().len(), 2 * DEPENDENTS_PER_ENTRY);
+    assert_eq!(rig.apply_due_work(), 2);
+    assert_eq!(rig.scheduled_jobs().len(), 1000);
+    assert_eq!(rig.scheduled_jobs()[0], id(2));
     restored(&rig.machine);
 }
 
@@ -175,28 +184,28 @@ fn many_dependents_resolve_over_several_entries() {
 fn job_that_comes_back_is_waited_for_by_those_that_came_later_only() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
-    rig.apply(Command::SubmitJob((2..602).map(|number| after(number, &[1])).collect()));
+    rig.apply(Command::SubmitJob((2..602).map(|number| dependent(number, &[1])).collect()));
     rig.run(1, false);
     assert_eq!(rig.retry(1), RetryOutcome::Retried);
-    rig.submit_all([after(700, &[1])]);
-    rig.settle();
+    rig.submit_all([dependent(700, &[1])]);
+    rig.apply_due_work();
     assert_eq!((rig.status(2), rig.status(601)), (Status::Failed, Status::Failed));
     assert_eq!(rig.status(700), Status::Pending, "it waits for what is to come");
     restored(&rig.machine);
     rig.run(1, true);
-    assert_eq!(rig.scheduled(), [id(700)]);
+    assert_eq!(rig.scheduled_jobs(), [id(700)]);
 }
 
 #[test]
 fn long_chain_falls_over_several_entries() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
-    rig.submit_all((2..602).map(|number| after(number, &[number - 1])));
+    rig.submit_all((2..602).map(|number| dependent(number, &[number - 1])));
     rig.run(1, false);
     assert_eq!(rig.status(100), Status::Failed);
     assert_eq!(rig.status(601), Status::Pending);
     restored(&rig.machine);
-    rig.settle();
+    rig.apply_due_work();
     assert_eq!(rig.status(601), Status::Failed);
     assert_eq!(rig.error(601), format!("job {}, which it is after, failed", id(600)));
 }
@@ -219,10 +228,10 @@ fn waiting_job_can_expire_be_cancelled_delayed_and_unique() {
     rig.apply(Command::Tick);
     assert_eq!(rig.status(2), Status::Failed);
     rig.run(1, true);
-    assert_eq!(rig.scheduled(), [id(4)], "the other one is delayed still");
+    assert_eq!(rig.scheduled_jobs(), [id(4)], "the other one is delayed still");
     rig.now += 1_500;
     rig.apply(Command::Tick);
-    assert_eq!(rig.scheduled(), [id(3), id(4)]);
+    assert_eq!(rig.scheduled_jobs(), [id(3), id(4)]);
     restored(&rig.machine);
 }
 
@@ -234,31 +243,31 @@ fn delay_that_is_over_first_leaves_the_job_waiting() {
     rig.submit_all([command_with(2, options)]);
     rig.now += 200;
     rig.apply(Command::Tick);
-    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
     assert!(rig.changes.is_empty(), "nothing happened that anybody is told: {:?}", rig.changes);
     rig.run(1, true);
-    assert_eq!(rig.scheduled(), [id(2)]);
+    assert_eq!(rig.scheduled_jobs(), [id(2)]);
     assert!(rig.changes.iter().any(|it| it.what == What::Due));
 }
 
 #[test]
 fn retried_job_runs_though_others_failed_and_waits_for_those_that_have_not_ended() {
     let mut rig = rig();
-    rig.submit_all([command(1), command(2), after(3, &[1, 2])]);
+    rig.submit_all([command(1), command(2), dependent(3, &[1, 2])]);
     rig.run(1, false);
     assert_eq!(rig.status(3), Status::Failed);
     restored(&rig.machine);
     assert_eq!(rig.retry(3), RetryOutcome::Retried);
-    assert_eq!(rig.scheduled(), [id(2)], "2 has not ended");
+    assert_eq!(rig.scheduled_jobs(), [id(2)], "2 has not ended");
     rig.run(2, true);
-    assert_eq!(rig.scheduled(), [id(3)], "the person asked for it");
+    assert_eq!(rig.scheduled_jobs(), [id(3)], "the person asked for it");
     // A job that was cancelled while waiting resumes waiting when retried.
-    rig.submit_all([command(4), after(5, &[4])]);
+    rig.submit_all([command(4), dependent(5, &[4])]);
     cancel(&mut rig, 5);
     rig.retry(5);
-    assert!(!rig.scheduled().contains(&id(5)));
+    assert!(!rig.scheduled_jobs().contains(&id(5)));
     rig.run(4, true);
-    assert!(rig.scheduled().contains(&id(5)));
+    assert!(rig.scheduled_jobs().contains(&id(5)));
     restored(&rig.machine);
 }
 
@@ -266,22 +275,22 @@ fn retried_job_runs_though_others_failed_and_waits_for_those_that_have_not_ended
 fn callback_runs_once_its_batch_is_closed_and_all_have_ended() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
-    assert_eq!(rig.scheduled(), [id(2), id(3)]);
+    assert_eq!(rig.scheduled_jobs(), [id(2), id(3)]);
     rig.run(2, true);
     rig.run(3, false);
     let expected = Members { completed: 1, failed: 1, ..Members::default() };
     assert_eq!(members(&rig, 1), expected, "more may come");
-    assert!(rig.scheduled().is_empty());
+    assert!(rig.scheduled_jobs().is_empty());
     rig.submit_all([member(4, 1)]);
     let CloseOutcome::Closed(counts) = close(&mut rig, 1) else { panic!() };
     assert_eq!((counts.open, counts.closed, counts.submitted()), (1, true, 3));
     // Members can be added while another member is unfinished.
     rig.submit_all([member(5, 1)]);
     rig.run(4, true);
-    assert_eq!(rig.scheduled(), [id(5)]);
+    assert_eq!(rig.scheduled_jobs(), [id(5)]);
     restored(&rig.machine);
     cancel(&mut rig, 5);
-    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
     let released = Members { completed: 2, failed: 1, cancelled: 1, ..Members::default() };
     assert_eq!(members(&rig, 1), Members { closed: true, released: true, ..released });
     let over = SubmitOutcome::Untied(Untied::BatchEnded(id(1)));
@@ -301,7 +310,7 @@ fn closing_runs_an_empty_batch_and_rejects_a_non_batch() {
     let mut rig = rig();
     rig.submit_all([callback(1), command(2)]);
     close(&mut rig, 1);
-    assert_eq!(rig.scheduled(), [id(1), id(2)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1), id(2)]);
     assert_eq!(close(&mut rig, 2), CloseOutcome::NotABatch);
     assert_eq!(close(&mut rig, 3), CloseOutcome::NotFound);
     let untied = SubmitOutcome::Untied;
@@ -330,7 +339,7 @@ fn callback_applies_its_failure_policy() {
             // An explicit retry is still allowed.
             rig.retry(1);
         }
-        assert_eq!(rig.scheduled(), [id(1)]);
+        assert_eq!(rig.scheduled_jobs(), [id(1)]);
         restored(&rig.machine);
     }
 }
@@ -341,24 +350,24 @@ fn callback_and_member_that_are_tried_again_together_keep_their_order() {
         let mut rig = rig();
         let options =
             Options { hold: true, after_failed: Some(AfterFailed::Fail), ..Options::default() };
-        rig.submit_all([command_with(1, options), member(2, 1), after(3, &[1])]);
+        rig.submit_all([command_with(1, options), member(2, 1), dependent(3, &[1])]);
         close(&mut rig, 1);
         rig.run(2, false);
         assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
         rig.apply(Command::RetryJob(ids.into_iter().chain([3]).map(id).collect()));
         restored(&rig.machine);
-        assert_eq!(rig.scheduled(), [id(2)], "{ids:?}");
+        assert_eq!(rig.scheduled_jobs(), [id(2)], "{ids:?}");
         rig.run(2, true);
-        assert_eq!(rig.scheduled(), [id(1)]);
+        assert_eq!(rig.scheduled_jobs(), [id(1)]);
         rig.run(1, true);
-        assert_eq!(rig.scheduled(), [id(3)]);
+        assert_eq!(rig.scheduled_jobs(), [id(3)]);
     }
 }
 
 #[test]
 fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due() {
     let mut rig = rig();
-    rig.submit_all([command(1), after(2, &[1]), after(3, &[2])]);
+    rig.submit_all([command(1), dependent(2, &[1]), dependent(3, &[2])]);
     rig.run(1, false);
     assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
     let is_due = |it: &Change| it.what == What::Due;
@@ -366,7 +375,7 @@ fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due()
     rig.apply(Command::RetryJob([3, 2, 1].map(id).to_vec()));
     restored(&rig.machine);
     for number in 1..=3 {
-        assert_eq!(rig.scheduled(), [id(number)]);
+        assert_eq!(rig.scheduled_jobs(), [id(number)]);
         rig.run(number, true);
     }
 }
@@ -380,25 +389,25 @@ fn member_that_is_tried_again_is_waited_for_again() {
     rig.retry(2);
     assert_eq!(members(&rig, 1), Members { open: 2, closed: true, ..Members::default() });
     rig.run(3, true);
-    assert_eq!(rig.scheduled(), [id(2)]);
+    assert_eq!(rig.scheduled_jobs(), [id(2)]);
     rig.run(2, true);
-    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
     assert_eq!(members(&rig, 1).completed, 2);
 }
 
 #[test]
 fn cancelled_callback_takes_in_no_more_and_waits_on_when_it_is_tried_again() {
     let mut rig = rig();
-    rig.submit_all([callback(1), member(2, 1), after(9, &[1])]);
+    rig.submit_all([callback(1), member(2, 1), dependent(9, &[1])]);
     cancel(&mut rig, 1);
     assert_eq!(rig.status(9), Status::Failed);
     assert_eq!(rig.status(2), Status::Pending, "its jobs go on");
     assert_eq!(rig.submit(member(3, 1)), SubmitOutcome::Untied(Untied::BatchEnded(id(1))));
     rig.retry(1);
-    assert_eq!(rig.scheduled(), [id(2)]);
+    assert_eq!(rig.scheduled_jobs(), [id(2)]);
     rig.run(2, true);
     close(&mut rig, 1);
-    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
     restored(&rig.machine);
 }
 
@@ -406,11 +415,11 @@ fn cancelled_callback_takes_in_no_more_and_waits_on_when_it_is_tried_again() {
 fn batches_nest_and_a_job_may_be_after_a_callback() {
     let mut rig = rig();
     let inner = command_with(2, Options { hold: true, batch: Some(id(1)), ..Options::default() });
-    rig.submit_all([callback(1), inner, member(3, 2), after(4, &[1])]);
+    rig.submit_all([callback(1), inner, member(3, 2), dependent(4, &[1])]);
     close(&mut rig, 1);
     close(&mut rig, 2);
     for next in [3, 2, 1, 4] {
-        assert_eq!(rig.scheduled(), [id(next)]);
+        assert_eq!(rig.scheduled_jobs(), [id(next)]);
         rig.run(next, true);
     }
 }
@@ -418,7 +427,7 @@ fn batches_nest_and_a_job_may_be_after_a_callback() {
 #[test]
 fn member_that_would_wait_for_its_own_callback_is_refused() {
     let mut rig = rig();
-    rig.submit_all([callback(1), after(2, &[1]), after(3, &[2])]);
+    rig.submit_all([callback(1), dependent(2, &[1]), dependent(3, &[2])]);
     for other in [1, 2, 3] {
         let SubmitOutcome::Invalid(text) = rig.submit(member_after(9, 1, &[other])) else {
             panic!("it was taken")
@@ -451,7 +460,7 @@ fn retry_that_would_close_a_cycle_is_refused() {
     assert_eq!(rig.retry(3), RetryOutcome::Cycle(id(2)));
     assert_eq!(rig.status(3), Status::Cancelled);
     close(&mut rig, 1);
-    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1)]);
 }
 
 #[test]
@@ -460,11 +469,11 @@ fn search_for_a_cycle_is_bounded() {
     rig.submit_all([command(1), callback(2)]);
     let many = CYCLE_JOBS_MAX as u64;
     for first in (0..many).step_by(256) {
-        let jobs = (first..first + 256).map(|number| after(10 + number, &[2])).collect();
+        let jobs = (first..first + 256).map(|number| dependent(10 + number, &[2])).collect();
         rig.apply_unchecked(Command::SubmitJob(jobs));
     }
     // A job without prerequisites needs no cycle search.
-    rig.submit_all([member_after(4, 2, &[1]), after(7, &[1]), after(8, &[2])]);
+    rig.submit_all([member_after(4, 2, &[1]), dependent(7, &[1]), dependent(8, &[2])]);
     let SubmitOutcome::Invalid(text) = rig.submit(member_after(5, 2, &[7])) else {
         panic!("it was taken")
     };
@@ -490,7 +499,7 @@ fn later_callback_of_the_same_id_does_not_count_the_former_ones_jobs() {
 #[test]
 fn waiting_job_names_its_prerequisites() {
     let mut rig = rig();
-    rig.submit_all([command(1), command(2), after(3, &[1, 2]), callback(4), member(5, 4)]);
+    rig.submit_all([command(1), command(2), dependent(3, &[1, 2]), callback(4), member(5, 4)]);
     rig.assign_one(2, "w", 1);
     let reasons = |rig: &Rig, number| rig.machine.why(id(number)).unwrap().reasons;
     let expected = Reason::After {
@@ -510,7 +519,7 @@ fn dependency_memory_is_counted_and_released() {
     let mut rig = rig();
     rig.submit_all([command(1), command(2)]);
     let before = rig.machine.resident_bytes();
-    let options = after(3, &[1, 2]).options;
+    let options = dependent(3, &[1, 2]).options;
     let new = NewJob { options, ..payload(3, "default", b"x") };
     let weight = crate::queue::job::weight(&new);
     rig.submit_all([new]);
@@ -531,15 +540,18 @@ fn end_of_a_forgotten_job_decides_from_level_6_on() {
     }
     rig.cancel(4);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    rig.raise(Level::CORRECTIONS);
+    rig.raise_level(Level::CORRECTIONS);
     rig.apply(Command::PurgeJob(vec![id(2), id(3), id(4)]));
     rig.restore();
-    assert_eq!(rig.submit(after(11, &[1])), SubmitOutcome::Untied(Untied::NoPrerequisite(id(1))));
-    rig.submit(after(12, &[2]));
-    rig.submit(after(13, &[2, 3]));
-    rig.submit(after_or(14, &[4], AfterFailed::Cancel));
-    rig.submit(after_or(15, &[3], AfterFailed::Run));
+    assert_eq!(
+        rig.submit(dependent(11, &[1])),
+        SubmitOutcome::Untied(Untied::NoPrerequisite(id(1)))
+    );
+    rig.submit(dependent(12, &[2]));
+    rig.submit(dependent(13, &[2, 3]));
+    rig.submit(dependent_with_policy(14, &[4], AfterFailed::Cancel));
+    rig.submit(dependent_with_policy(15, &[3], AfterFailed::Run));
     assert_eq!((rig.status(13), rig.status(14)), (Status::Failed, Status::Cancelled));
-    assert_eq!(rig.scheduled(), [id(12), id(15)]);
+    assert_eq!(rig.scheduled_jobs(), [id(12), id(15)]);
     restored(&rig.machine);
 }

@@ -26,7 +26,7 @@ fn element(position: u64) -> NewJob {
 }
 
 fn array(size: u32, submitted: u64) -> Rig {
-    let mut rig = Rig::restoring(Level::PLACEMENT).with_worker(4);
+    let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(4);
     let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
     rig.submit_all([command_with(ARRAY, Options { hold: true, setup, ..Options::default() })]);
     rig.submit_all((0..submitted).map(element));
@@ -54,7 +54,7 @@ fn each_option_of_an_array_requires_level_9() {
 
 #[test]
 fn an_array_needs_no_worker_and_is_not_a_job_of_its_task() {
-    let mut rig = Rig::restoring(Level::PLACEMENT);
+    let mut rig = Rig::with_round_trips(Level::PLACEMENT);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let meta = [("task", "sweep")].into_iter().collect();
     let options = Options { hold: true, setup, meta, ..Options::default() };
@@ -70,7 +70,7 @@ fn an_array_needs_no_worker_and_is_not_a_job_of_its_task() {
 
 /// Returns a cluster that keeps no finished job, with an array and the job that waits for it.
 fn merged_array(level: Level, size: u32, is_in_batch: bool) -> Rig {
-    let mut rig = Rig::restoring(level).with_worker(4);
+    let mut rig = Rig::with_round_trips(level).with_worker(4);
     rig.apply(Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }));
     let hold = Options { hold: true, ..Options::default() };
     let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
@@ -97,14 +97,14 @@ fn elements_are_kept_until_the_reader_of_their_array_has_completed() {
         for (level, kept) in [(Level::PLACEMENT, 0), (Level::ELEMENTS, 5)] {
             let rig = &mut merged_array(level, 5, is_in_batch);
             (0..5).for_each(|position| run(rig, position, true));
-            rig.settle();
+            rig.apply_due_work();
             assert_eq!((rig.status(ARRAY), stored_elements(rig, 5)), (Status::Completed, kept));
             rig.run(MERGE, false);
-            rig.settle();
+            rig.apply_due_work();
             assert_eq!((rig.status(MERGE), stored_elements(rig, 5)), (Status::Failed, kept));
             rig.retry(MERGE);
             rig.run(MERGE, true);
-            rig.settle();
+            rig.apply_due_work();
             assert_eq!(stored_elements(rig, 5), 0);
         }
     }
@@ -119,7 +119,7 @@ fn elements_pass_to_the_reader_of_their_array_over_several_entries() {
     };
     let passed_on = |rig: &Rig| (0..400).filter(|position| is_passed_on(rig, *position)).count();
     assert!(passed_on(rig) < 100);
-    assert!(rig.settle() < 10);
+    assert!(rig.apply_due_work() < 10);
     assert_eq!(passed_on(rig), 400);
 }
 
@@ -167,8 +167,8 @@ fn why_has_no_details_of_an_element_in_another_queue() {
 fn an_array_cannot_have_a_ttl() {
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let options = Options { hold: true, setup, ..Options::default() };
-    assert_eq!(options.array_fault(), None);
-    let fault = Options { ttl_ms: Some(1_000), ..options }.array_fault();
+    assert_eq!(options.array_error(), None);
+    let fault = Options { ttl_ms: Some(1_000), ..options }.array_error();
     assert!(fault.unwrap().contains("`ttl`"));
 }
 
@@ -219,7 +219,7 @@ fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
 
 #[test]
 fn later_work_waits_until_a_cancelled_array_has_stopped() {
-    let rig = &mut Rig::restoring(Level::PLACEMENT).with_worker(4);
+    let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(4);
     let held = Options { hold: true, ..Options::default() };
     let after_failed = Some(AfterFailed::Run);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
@@ -242,7 +242,7 @@ fn later_work_waits_until_a_cancelled_array_has_stopped() {
     assert_eq!(rig.status(ARRAY), Status::Cancelled);
     assert_eq!(rig.retry(101), RetryOutcome::Retried);
     rig.submit_all([dependent(102)]);
-    assert_eq!(rig.scheduled().len(), 0);
+    assert_eq!(rig.scheduled_jobs().len(), 0);
     rig.report(StatusUpdate { job, fence, verdict: verdict(false) });
     let mut started = rig.start();
     started.sort_unstable();
@@ -266,7 +266,7 @@ proptest! {
             let order = [Status::Pending, Status::Failed, Status::Cancelled, Status::Completed];
             let expected = order.into_iter().find(|it| all.contains(it)).unwrap();
             prop_assert_eq!(rig.status(ARRAY), expected);
-            prop_assert!(!rig.scheduled().contains(&id(ARRAY)));
+            prop_assert!(!rig.scheduled_jobs().contains(&id(ARRAY)));
         }
     }
 }

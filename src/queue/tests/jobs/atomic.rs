@@ -14,7 +14,7 @@ use crate::queue::tests::properties;
 use crate::queue::tests::rig::Rig;
 use crate::types::Millis;
 
-fn together(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
+fn submit_atomic(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
     let Outcome::SubmittedAtomic(outcome) = rig.apply(Command::SubmitAtomic(jobs)) else {
         panic!("not the outcome of jobs together")
     };
@@ -22,17 +22,17 @@ fn together(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
 }
 
 /// Asserts that the job at `position` causes all jobs to be rejected, with no change of state.
-fn none_for(rig: &mut Rig, jobs: &[NewJob], position: usize) -> SubmitOutcome {
+fn assert_rejected_at(rig: &mut Rig, jobs: &[NewJob], position: usize) -> SubmitOutcome {
     let mut ticked = rig.machine.clone();
     let index = ticked.applied_index().next();
     ticked.apply(index, &Stamped { now: Millis(rig.now), command: Command::Tick });
-    let NotTaken { position: at, outcome } = together(rig, jobs.to_vec()).unwrap_err();
+    let NotTaken { position: at, outcome } = submit_atomic(rig, jobs.to_vec()).unwrap_err();
     assert_eq!(at, position, "{outcome:?}");
     assert_eq!((&rig.machine, rig.changes.len()), (&ticked, 0));
     outcome
 }
 
-fn fault(outcome: SubmitOutcome) -> String {
+fn rejection_text(outcome: SubmitOutcome) -> String {
     let SubmitOutcome::Invalid(fault) = outcome else { panic!("{outcome:?}") };
     fault
 }
@@ -41,13 +41,13 @@ fn fault(outcome: SubmitOutcome) -> String {
 fn batch_is_accepted_in_order_in_one_entry() {
     let mut rig = Rig::new();
     let jobs = vec![command(3), payload(1, "mail", b"x"), unique(2, "k")];
-    assert_eq!(together(&mut rig, jobs.clone()), Ok(vec![true; 3]));
+    assert_eq!(submit_atomic(&mut rig, jobs.clone()), Ok(vec![true; 3]));
     assert_eq!((rig.changes.len(), rig.machine.counts().pending), (3, 3));
     let place = |number| rig.machine.job(id(number)).unwrap().sequence;
     assert!(place(3) < place(1) && place(1) < place(2), "in the order of the batch");
-    assert_eq!(together(&mut rig, jobs), Ok(vec![false; 3]), "the same again");
+    assert_eq!(submit_atomic(&mut rig, jobs), Ok(vec![false; 3]), "the same again");
     assert_eq!((rig.changes.len(), rig.machine.counts().pending), (0, 3));
-    assert_eq!(together(&mut rig, Vec::new()), Ok(Vec::new()));
+    assert_eq!(submit_atomic(&mut rig, Vec::new()), Ok(Vec::new()));
 }
 
 #[test]
@@ -58,15 +58,22 @@ fn one_rejected_job_rejects_the_batch() {
     rig.apply(Command::ChangeQueue(queue("dry"), QueueChange::Drain));
     let with = |last: NewJob| vec![command(1), payload(2, "new", b"x"), unique(3, "own"), last];
     let other = NewJob { id: id(9), ..command(10) };
-    assert_eq!(none_for(&mut rig, &with(other), 3), SubmitOutcome::AlreadyExists);
-    assert_eq!(none_for(&mut rig, &with(unique(4, "k")), 3), SubmitOutcome::Taken(id(8)));
-    assert_eq!(none_for(&mut rig, &with(payload(4, "dry", b"")), 3), SubmitOutcome::Draining);
+    assert_eq!(assert_rejected_at(&mut rig, &with(other), 3), SubmitOutcome::AlreadyExists);
+    assert_eq!(assert_rejected_at(&mut rig, &with(unique(4, "k")), 3), SubmitOutcome::Taken(id(8)));
+    assert_eq!(
+        assert_rejected_at(&mut rig, &with(payload(4, "dry", b"")), 3),
+        SubmitOutcome::Draining
+    );
     let nothing = NewJob { body: Body::Command(Vec::new()), ..command(4) };
-    assert!(!fault(none_for(&mut rig, &with(nothing), 3)).is_empty());
+    assert!(!rejection_text(assert_rejected_at(&mut rig, &with(nothing), 3)).is_empty());
     // The first invalid job is reported, whatever its position.
     let jobs = [payload(4, "dry", b""), command(1), unique(5, "k")];
-    assert_eq!(none_for(&mut rig, &jobs, 0), SubmitOutcome::Draining);
-    assert_eq!(together(&mut rig, with(command(4))), Ok(vec![true; 4]), "and without it they are");
+    assert_eq!(assert_rejected_at(&mut rig, &jobs, 0), SubmitOutcome::Draining);
+    assert_eq!(
+        submit_atomic(&mut rig, with(command(4))),
+        Ok(vec![true; 4]),
+        "and without it they are"
+    );
 }
 
 #[test]
@@ -74,13 +81,14 @@ fn duplicate_id_or_key_rejects_the_batch() {
     let mut rig = Rig::new();
     let twice = [command(1), command(2), command(1)];
     assert!(
-        fault(none_for(&mut rig, &twice, 2)).starts_with("job 1 in this request has the same id")
+        rejection_text(assert_rejected_at(&mut rig, &twice, 2))
+            .starts_with("job 1 in this request has the same id")
     );
     let keys = [command(1), unique(2, "k"), unique(3, "k")];
-    let why = fault(none_for(&mut rig, &keys, 2));
+    let why = rejection_text(assert_rejected_at(&mut rig, &keys, 2));
     assert!(why.starts_with("job 2 in this request has the same unique key"), "{why}");
     let elsewhere = NewJob { queue: queue("mail"), ..unique(3, "k") };
-    assert_eq!(together(&mut rig, vec![unique(2, "k"), elsewhere]), Ok(vec![true; 2]));
+    assert_eq!(submit_atomic(&mut rig, vec![unique(2, "k"), elsewhere]), Ok(vec![true; 2]));
 }
 
 #[test]
@@ -91,10 +99,10 @@ fn whole_batch_must_fit() {
     let limits = Limits { resident_bytes_max, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
     let four: Vec<NewJob> = (1..=4).map(command).collect();
-    assert_eq!(none_for(&mut rig, &four, 3), SubmitOutcome::Exhausted);
-    assert_eq!(together(&mut rig, four[..3].to_vec()), Ok(vec![true; 3]));
+    assert_eq!(assert_rejected_at(&mut rig, &four, 3), SubmitOutcome::Exhausted);
+    assert_eq!(submit_atomic(&mut rig, four[..3].to_vec()), Ok(vec![true; 3]));
     assert_eq!(
-        together(&mut rig, four[..3].to_vec()),
+        submit_atomic(&mut rig, four[..3].to_vec()),
         Ok(vec![false; 3]),
         "what is there needs none"
     );
@@ -106,13 +114,13 @@ fn partly_known_batch_is_completed() {
     let mut rig = Rig::new();
     rig.submit(unique(2, "k"));
     let jobs = vec![command(1), unique(2, "k"), command(3)];
-    assert_eq!(together(&mut rig, jobs.clone()), Ok(vec![true, false, true]));
+    assert_eq!(submit_atomic(&mut rig, jobs.clone()), Ok(vec![true, false, true]));
     rig.cancel(1);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    assert_eq!(together(&mut rig, jobs.clone()), Ok(vec![false; 3]), "its id is still known");
+    assert_eq!(submit_atomic(&mut rig, jobs.clone()), Ok(vec![false; 3]), "its id is still known");
     rig.now += rig.machine.limits().id_kept_ms + 1;
     rig.apply(Command::Tick);
-    assert_eq!(together(&mut rig, jobs), Ok(vec![true, false, false]));
+    assert_eq!(submit_atomic(&mut rig, jobs), Ok(vec![true, false, false]));
 }
 
 proptest! {

@@ -18,7 +18,7 @@ fn id(number: u64) -> JobId {
 }
 
 /// Returns a pseudorandom number below `end`, and advances the seed.
-fn draw(seed: &mut u64, end: u64) -> u64 {
+fn random_below(seed: &mut u64, end: u64) -> u64 {
     *seed += 1;
     (Fold::new(1).u64(*seed).finish() % u128::from(end)).try_into().unwrap()
 }
@@ -28,7 +28,7 @@ fn job(number: u64, name: &str, options: Options) -> NewJob {
 }
 
 fn with_jobs(count: u64, mut options: impl FnMut(u64) -> Options) -> (Rig, Vec<JobId>) {
-    let mut rig = Rig { decodes: true, ..Rig::at(Level::RESILIENCE).unchecked() };
+    let mut rig = Rig { decodes: true, ..Rig::at_level(Level::RESILIENCE).unchecked() };
     for number in 0..count {
         rig.apply(Command::SubmitJob(vec![job(number, "q", options(number))]));
     }
@@ -73,14 +73,14 @@ fn result_equals_that_of_one_entry() {
         let (mut stepwise, all) = with_jobs(900, |number| {
             let after_failed = [AfterFailed::Fail, AfterFailed::Cancel, AfterFailed::Run]
                 .into_iter()
-                .min_by_key(|_| draw(&mut rng, u64::MAX));
+                .min_by_key(|_| random_below(&mut rng, u64::MAX));
             let base = Options::default();
-            match (number, draw(&mut rng, 4)) {
+            match (number, random_below(&mut rng, 4)) {
                 (0..8, _) => Options { hold: true, after_failed, ..base },
-                (_, 0) => Options { batch: Some(id(draw(&mut rng, 8))), ..base },
+                (_, 0) => Options { batch: Some(id(random_below(&mut rng, 8))), ..base },
                 (_, 1) => Options { delay_ms: Some(5000), ..base },
                 _ => Options {
-                    after: JobIds::new([id(draw(&mut rng, number))]),
+                    after: JobIds::new([id(random_below(&mut rng, number))]),
                     after_failed,
                     ..base
                 },
@@ -98,7 +98,7 @@ fn result_equals_that_of_one_entry() {
         ];
         for (operation, (action, count, whole)) in (0..).zip(steps) {
             let (mut at_once, mut ids) = (stepwise.clone(), all.clone());
-            ids.sort_by_cached_key(|_| draw(&mut rng, u64::MAX));
+            ids.sort_by_cached_key(|_| random_below(&mut rng, u64::MAX));
             ids.truncate(count);
             start(&mut stepwise, operation, action, &ids);
             finish(&mut stepwise);
@@ -120,14 +120,14 @@ fn only_other_queues_start_jobs_meanwhile() {
     rig.apply(Command::SubmitJob(vec![job(1000, "other", Options::default())]));
     rig.register_commands("w", 8);
     start(&mut rig, 0, Action::Cancel, &ids[1..]);
-    assert_eq!(rig.scheduled(), [id(1000)]);
+    assert_eq!(rig.scheduled_jobs(), [id(1000)]);
     let reasons = rig.machine.explain(id(0)).unwrap().reasons;
     assert!(reasons.iter().any(|it| it.name() == "bulk_operation" && it.holds()), "{reasons:?}");
     assert!(reasons.iter().all(|it| it.name() != "next"), "{reasons:?}");
     let outdated = Command::AssignJob(vec![Pair { job: id(999), ..pair(0, "w", 1) }]);
     assert_eq!(rig.apply(outdated), Outcome::Assigned(0));
     finish(&mut rig);
-    assert_eq!(rig.scheduled(), [id(0), id(1000)]);
+    assert_eq!(rig.scheduled_jobs(), [id(0), id(1000)]);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn incomplete_list_never_runs() {
         assert_eq!(rig.apply(wrong), Outcome::Bulk(BulkOutcome::Mismatch));
     }
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now + 60_000)));
-    rig.pass(60_000);
+    rig.advance_clock(60_000);
     for late in [stage(0, Action::Cancel, 2, &ids[2..]), run(0, 2)] {
         assert_eq!(rig.apply(late), Outcome::Bulk(BulkOutcome::NotFound));
     }

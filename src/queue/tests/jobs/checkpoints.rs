@@ -15,8 +15,8 @@ use crate::queue::tests::builders::{command_with, id, registration};
 use crate::queue::tests::rig::Rig;
 use crate::types::Level;
 
-fn running(retries: u32) -> Rig {
-    let mut rig = Rig::restoring(Level::RESILIENCE).with_worker(4);
+fn rig_with_running_job(retries: u32) -> Rig {
+    let mut rig = Rig::with_round_trips(Level::RESILIENCE).with_worker(4);
     rig.submit(command_with(1, Options { retries, backoff_ms: 0, ..Options::default() }));
     rig.assign_one(1, "w", 1);
     rig
@@ -52,7 +52,7 @@ fn write(rig: &mut Rig, writes: impl IntoIterator<Item = CheckpointWrite>) -> Ve
     outcomes.into_iter().map(word).collect()
 }
 
-fn saved(rig: &Rig) -> Vec<String> {
+fn saved_checkpoints(rig: &Rig) -> Vec<String> {
     let all = rig.machine.job(id(1)).unwrap().checkpoints().into_iter();
     all.map(|it| format!("{}={}", it.name, String::from_utf8_lossy(&it.value))).collect()
 }
@@ -63,7 +63,7 @@ fn fail(rig: &mut Rig) {
 
 #[test]
 fn a_step_keeps_its_first_value() {
-    let rig = &mut running(1);
+    let rig = &mut rig_with_running_job(1);
     let writes =
         [step(rig, "b", "1"), step(rig, "b", "1"), step(rig, "b", "2"), step(rig, "a", "")];
     assert_eq!(write(rig, writes), ["ok", "ok", "conflict", "ok"]);
@@ -71,35 +71,35 @@ fn a_step_keeps_its_first_value() {
     rig.try_assign(1);
     let writes = [step(rig, "b", "2"), CheckpointWrite { name: "b".into(), ..cursor(rig, 1, "1") }];
     assert_eq!(write(rig, writes), ["conflict", "conflict"]);
-    assert_eq!(saved(rig), ["b=1", "a="]);
+    assert_eq!(saved_checkpoints(rig), ["b=1", "a="]);
 }
 
 #[test]
 fn only_the_running_attempt_writes() {
-    let rig = &mut running(1);
+    let rig = &mut rig_with_running_job(1);
     let old = [step(rig, "a", "1"), cursor(rig, 1, "1"), claim(rig, "a", 1)];
     fail(rig);
     assert_eq!(write(rig, old.clone()), ["stale"; 3]);
     rig.try_assign(1);
     assert_eq!(write(rig, old), ["stale"; 3]);
-    assert!(saved(rig).is_empty());
+    assert!(saved_checkpoints(rig).is_empty());
 }
 
 #[test]
 fn a_late_save_does_not_rewind_a_cursor() {
-    let rig = &mut running(0);
+    let rig = &mut rig_with_running_job(0);
     let writes = [(1, "a"), (3, "c"), (3, "c"), (1, "a"), (2, "b"), (3, "x"), (0, "y")];
     let writes = writes.map(|(version, value)| cursor(rig, version, value));
     let outcomes = ["ok", "ok", "ok", "conflict", "conflict", "conflict", "invalid"];
     assert_eq!(
-        (write(rig, writes), saved(rig)),
+        (write(rig, writes), saved_checkpoints(rig)),
         (outcomes.map(String::from).into(), vec!["rows=c".into()])
     );
 }
 
 #[test]
 fn a_name_is_used_once_in_each_attempt() {
-    let rig = &mut running(1);
+    let rig = &mut rig_with_running_job(1);
     let save = |call| CheckpointWrite { call, ..step(rig, "a", "value") };
     let writes = [claim(rig, "a", 1), claim(rig, "a", 2), save(2), save(1), claim(rig, "a", 3)];
     assert_eq!(write(rig, writes), ["ok", "ok", "ok", "conflict", "conflict"]);
@@ -111,7 +111,7 @@ fn a_name_is_used_once_in_each_attempt() {
 
 #[test]
 fn only_progress_restores_the_attempts_that_lost_workers_use() {
-    let rig = &mut running(0);
+    let rig = &mut rig_with_running_job(0);
     let mut incarnations = 2..;
     let mut lose_after = |rig: &mut Rig, save: CheckpointWrite| {
         assert_eq!(write(rig, [save]), ["ok"]);
@@ -130,22 +130,22 @@ fn only_progress_restores_the_attempts_that_lost_workers_use() {
 
 #[test]
 fn only_a_successful_restart_discards_checkpoints() {
-    let rig = &mut running(0);
+    let rig = &mut rig_with_running_job(0);
     let (restart, retried) = (Command::RestartJob(vec![id(1)], false), vec![RetryOutcome::Retried]);
     write(rig, [step(rig, "a", "1")]);
     assert_ne!(rig.apply(restart.clone()), Outcome::Retried(retried.clone()));
     fail(rig);
     assert_eq!(rig.apply(Command::RetryJob(vec![id(1)])), Outcome::Retried(retried.clone()));
     rig.try_assign(1);
-    assert_eq!(saved(rig), ["a=1"]);
+    assert_eq!(saved_checkpoints(rig), ["a=1"]);
     fail(rig);
     assert_eq!(rig.apply(restart), Outcome::Retried(retried));
-    assert!(saved(rig).is_empty());
+    assert!(saved_checkpoints(rig).is_empty());
 }
 
 #[test]
 fn limits_hold_at_their_values() {
-    let rig = &mut running(0);
+    let rig = &mut rig_with_running_job(0);
     let names =
         ["x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1), "".into(), "a\n".into()];
     assert_eq!(
@@ -157,7 +157,8 @@ fn limits_hold_at_their_values() {
     let large: Vec<_> = large.map(|name| step(rig, &name, vec![0; VALUE_BYTES_MAX])).collect();
     assert!(write(rig, large).iter().all(|it| it == "ok"));
     assert_eq!(write(rig, [step(rig, "one byte", "x")]), ["invalid"]);
-    let rest = (saved(rig).len()..CHECKPOINTS_MAX).map(|it| step(rig, &it.to_string(), ""));
+    let rest =
+        (saved_checkpoints(rig).len()..CHECKPOINTS_MAX).map(|it| step(rig, &it.to_string(), ""));
     let rest: Vec<_> = rest.collect();
     assert!(write(rig, rest).iter().all(|it| it == "ok"));
     assert_eq!(write(rig, [step(rig, "one more", "")]), ["invalid"]);
@@ -165,7 +166,7 @@ fn limits_hold_at_their_values() {
 
 #[test]
 fn a_full_queue_has_some_room_for_checkpoints() {
-    let rig = &mut running(0);
+    let rig = &mut rig_with_running_job(0);
     write(rig, [step(rig, "filler", vec![0; 40_000])]);
     let resident_bytes_max = rig.machine.resident_bytes();
     rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));

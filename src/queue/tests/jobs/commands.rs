@@ -155,7 +155,7 @@ fn assign_that_no_longer_fits_is_skipped() {
     rig.register_commands("lost", 1);
     rig.register_commands("left", 1);
     rig.register(registration("mailer", 1, 1, Serves::Payloads(vec![queue("mail")])));
-    rig.lose("lost", 1);
+    rig.lose_worker("lost", 1);
     rig.release("left", 1, &[], true);
     rig.assign_one(1, "w", 1);
     assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0, "no free slot");
@@ -229,7 +229,7 @@ fn stale_report_names_the_current_holder() {
     rig.register_commands("a", 1);
     rig.register_commands("b", 1);
     let old = rig.assign_one(1, "a", 1);
-    rig.lose("a", 1);
+    rig.lose_worker("a", 1);
     let stale = |status, fence: Fence, name| UpdateOutcome::StaleFence {
         status,
         fence: Some(fence),
@@ -259,7 +259,7 @@ fn report_of_a_job_that_failed_by_loss_is_stale_under_its_last_token() {
     rig.submit_commands([1]);
     rig.register_commands("w", 1);
     let fence = rig.assign_one(1, "w", 1);
-    rig.lose("w", 1);
+    rig.lose_worker("w", 1);
     let stale = UpdateOutcome::StaleFence {
         status: Status::Failed,
         fence: Some(fence),

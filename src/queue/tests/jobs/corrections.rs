@@ -30,7 +30,7 @@ fn need(pairs: &[(&str, u64)]) -> Correction {
 
 #[test]
 fn the_scheduler_follows_an_update() {
-    let rig = &mut Rig::restoring(Level::PLACEMENT).with_worker(1);
+    let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     let tagged = Options { tags: tags(&["typo"]), ..Options::default() };
     rig.submit_all([command(1), command(2), command_with(3, tagged)]);
     assert!(update(rig, 2, priority(9), false));
@@ -45,7 +45,7 @@ fn the_scheduler_follows_an_update() {
 
 #[test]
 fn each_status_accepts_one_kind_of_update() {
-    let rig = &mut Rig::restoring(Level::PLACEMENT).with_worker(1);
+    let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit_commands([1]);
     let accepts = |rig: &mut Rig| [false, true].map(|it| update(rig, 1, priority(7), it));
     assert_eq!(accepts(rig), [true, false]);
@@ -60,7 +60,7 @@ fn each_status_accepts_one_kind_of_update() {
 
 #[test]
 fn needs_are_merged_up_to_their_limit() {
-    let rig = &mut Rig::restoring(Level::PLACEMENT);
+    let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
     rig.submit_commands([1]);
     let eight = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| (name, 1));
     assert!(update(rig, 1, need(&eight), false));
@@ -71,7 +71,7 @@ fn needs_are_merged_up_to_their_limit() {
 
 #[test]
 fn an_update_cannot_exceed_the_headroom() {
-    let rig = &mut Rig::restoring(Level::PLACEMENT);
+    let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
     rig.submit_commands([1]);
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 1, ..Limits::default() }));
     assert!(!update(rig, 1, priority(9), false));
@@ -116,7 +116,7 @@ proptest! {
         is_grouped: bool,
         updates in prop::collection::vec(correction(), 1..5),
     ) {
-        let rig = &mut Rig::restoring(Level::PLACEMENT);
+        let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
         let group = GroupName::new("g").ok().filter(|_| is_grouped);
         let mut options = first.applied_to(&Options { group, ..Options::default() });
         let job = |options: &Options| NewJob {

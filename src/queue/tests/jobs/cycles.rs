@@ -16,14 +16,14 @@ use crate::types::JobId;
 
 /// The result of a cycle search for a batch member with prerequisites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
-    Nobody,
+enum SearchResult {
+    NoCycle,
     Waiter(JobId),
     TooMany,
 }
 
 /// The first release's search, which starts from scratch for every job.
-fn plain_search(machine: &Machine, callback: JobId, after: &[JobId]) -> Found {
+fn naive_search(machine: &Machine, callback: JobId, after: &[JobId]) -> SearchResult {
     let is_tied = |id: &JobId| {
         let job = machine.job(*id).unwrap();
         *id == callback || job.waits() != 0 || job.members().is_some_and(|it| !it.released)
@@ -31,7 +31,7 @@ fn plain_search(machine: &Machine, callback: JobId, after: &[JobId]) -> Found {
     let is_open = |id: &JobId| !machine.job(*id).unwrap().status.is_final();
     let sought: Vec<JobId> = after.iter().copied().filter(is_open).filter(is_tied).collect();
     if sought.is_empty() {
-        return Found::Nobody;
+        return SearchResult::NoCycle;
     }
     let mut waiting: BTreeMap<JobId, Vec<JobId>> = BTreeMap::new();
     for (other, _, id) in machine.dependencies().edges() {
@@ -40,32 +40,32 @@ fn plain_search(machine: &Machine, callback: JobId, after: &[JobId]) -> Found {
     let (mut seen, mut to_see, mut looks) = (BTreeSet::from([callback]), vec![callback], 0);
     while let Some(next) = to_see.pop() {
         if sought.contains(&next) {
-            return Found::Waiter(next);
+            return SearchResult::Waiter(next);
         }
         let batch = machine.job(next).and_then(|job| job.batch()).map(|(callback, _)| callback);
         for id in waiting.get(&next).into_iter().flatten().copied().chain(batch) {
             looks += 1;
             if looks > CYCLE_JOBS_MAX {
-                return Found::TooMany;
+                return SearchResult::TooMany;
             }
             if seen.insert(id) {
                 to_see.push(id);
             }
         }
     }
-    Found::Nobody
+    SearchResult::NoCycle
 }
 
-fn of_submit(outcome: &SubmitOutcome, callback: JobId) -> Found {
+fn submit_search_result(outcome: &SubmitOutcome, callback: JobId) -> SearchResult {
     match outcome {
-        SubmitOutcome::Created => Found::Nobody,
+        SubmitOutcome::Created => SearchResult::NoCycle,
         SubmitOutcome::Invalid(text) if text.contains("of the job's own batch") => {
-            Found::Waiter(callback)
+            SearchResult::Waiter(callback)
         }
-        SubmitOutcome::Invalid(text) if text.starts_with("more than") => Found::TooMany,
+        SubmitOutcome::Invalid(text) if text.starts_with("more than") => SearchResult::TooMany,
         SubmitOutcome::Invalid(text) => {
             let other = text.split("cannot depend on ").nth(1).unwrap().split(',').next().unwrap();
-            Found::Waiter(other.parse().unwrap())
+            SearchResult::Waiter(other.parse().unwrap())
         }
         other @ (SubmitOutcome::Known
         | SubmitOutcome::AlreadyExists
@@ -81,7 +81,7 @@ fn submit(rig: &mut Rig, jobs: Vec<NewJob>) -> Vec<SubmitOutcome> {
     outcomes
 }
 
-fn tied(number: u64, batch: Option<u64>, after: Vec<u64>, hold: bool) -> NewJob {
+fn linked_job(number: u64, batch: Option<u64>, after: Vec<u64>, hold: bool) -> NewJob {
     let after = JobIds::new(after.into_iter().map(id));
     let options = Options { batch: batch.map(id), after, hold, ..Options::default() };
     command_with(number, options)
@@ -89,12 +89,12 @@ fn tied(number: u64, batch: Option<u64>, after: Vec<u64>, hold: bool) -> NewJob 
 
 /// Number of callbacks, numbered from 1: either a few that an entry uses repeatedly, or about one
 /// per job.
-fn callbacks(seed: u64) -> u64 {
+fn callback_count(seed: u64) -> u64 {
     if seed % 4 == 2 { 60 } else { 6 }
 }
 
 /// Generates jobs that depend on a few others, numbered near the callbacks or near themselves.
-fn some_tied(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> Vec<NewJob> {
+fn random_linked_jobs(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> Vec<NewJob> {
     let new = |number: u64| {
         let other = |rng: &mut Rng| match rng.below(3) {
             0 => 1 + rng.below(callbacks),
@@ -102,25 +102,25 @@ fn some_tied(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> Vec<NewJo
         };
         let batch = (!rng.one_in(3)).then(|| 1 + rng.below(callbacks));
         let after = (0..rng.below(4)).map(|_| other(rng)).collect();
-        tied(number, batch, after, false)
+        linked_job(number, batch, after, false)
     };
     (first..first + count).map(new).collect()
 }
 
 /// Creates callbacks, some jobs, and `waiting` dependents of the first callback.
-fn queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Rig, u64) {
+fn random_queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Rig, u64) {
     let mut rig = Rig::new().unchecked();
     let mut jobs: Vec<NewJob> =
-        (1..=callbacks).map(|number| tied(number, None, Vec::new(), true)).collect();
+        (1..=callbacks).map(|number| linked_job(number, None, Vec::new(), true)).collect();
     jobs.extend((100..140).map(command));
     let many = 1 + rng.below(callbacks);
-    jobs.extend((140..140 + waiting).map(|number| tied(number, None, vec![many], false)));
+    jobs.extend((140..140 + waiting).map(|number| linked_job(number, None, vec![many], false)));
     assert!(submit(&mut rig, jobs).iter().all(|it| *it == SubmitOutcome::Created));
     (rig, 140 + waiting)
 }
 
 /// Initial number of dependents: either a few, or close to the search limit.
-fn waiting(rng: &mut Rng, seed: u64) -> u64 {
+fn dependent_count(rng: &mut Rng, seed: u64) -> u64 {
     if seed.is_multiple_of(2) { rng.below(20) } else { CYCLE_JOBS_MAX as u64 + 10 - rng.below(40) }
 }
 
@@ -129,25 +129,30 @@ fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
     let mut seen = [0; 3];
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
-        let waiting = waiting(&mut rng, seed);
-        let (mut alone, first) = queue(&mut rng, callbacks(seed), waiting);
+        let waiting = dependent_count(&mut rng, seed);
+        let (mut alone, first) = random_queue(&mut rng, callback_count(seed), waiting);
         let mut together = alone.clone();
-        let entry = some_tied(&mut rng, callbacks(seed), first, 70);
+        let entry = random_linked_jobs(&mut rng, callback_count(seed), first, 70);
         let mut expected = Vec::new();
         for new in &entry {
             let options = new.options.as_deref().unwrap_or(Options::NONE);
             let is_known =
                 options.after.as_slice().iter().all(|id| alone.machine.job(*id).is_some());
             let found = options.batch.filter(|_| is_known).map(|callback| {
-                (callback, plain_search(&alone.machine, callback, options.after.as_slice()))
+                (callback, naive_search(&alone.machine, callback, options.after.as_slice()))
             });
             let outcome = submit(&mut alone, vec![new.clone()]).remove(0);
             if let Some((callback, found)) = found {
-                assert_eq!(of_submit(&outcome, callback), found, "seed {seed}, job {}", new.id);
+                assert_eq!(
+                    submit_search_result(&outcome, callback),
+                    found,
+                    "seed {seed}, job {}",
+                    new.id
+                );
                 seen[match found {
-                    Found::Nobody => 0,
-                    Found::Waiter(_) => 1,
-                    Found::TooMany => 2,
+                    SearchResult::NoCycle => 0,
+                    SearchResult::Waiter(_) => 1,
+                    SearchResult::TooMany => 2,
                 }] += 1;
             }
             expected.push(outcome);
@@ -175,17 +180,24 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
     let mut seen = [0; 3];
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
-        let waiting = waiting(&mut rng, seed);
-        let (mut alone, first) = queue(&mut rng, callbacks(seed), waiting);
-        submit(&mut alone, some_tied(&mut rng, callbacks(seed), first, 70));
+        let waiting = dependent_count(&mut rng, seed);
+        let (mut alone, first) = random_queue(&mut rng, callback_count(seed), waiting);
+        submit(&mut alone, random_linked_jobs(&mut rng, callback_count(seed), first, 70));
         let ids: Vec<JobId> =
             (first..first + 70).map(id).filter(|id| alone.machine.job(*id).is_some()).collect();
         alone.apply(Command::CancelJob(ids.clone()));
         // Jobs submitted in between create new cycles.
         submit(
             &mut alone,
-            (1..=callbacks(seed))
-                .map(|at| tied(first + 200 + at, Some(at), vec![1 + at % callbacks(seed)], false))
+            (1..=callback_count(seed))
+                .map(|at| {
+                    linked_job(
+                        first + 200 + at,
+                        Some(at),
+                        vec![1 + at % callback_count(seed)],
+                        false,
+                    )
+                })
                 .collect(),
         );
         while alone.machine.next_wake_ms().is_some() {
@@ -202,16 +214,16 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
                 job.options().after.as_slice().iter().copied().filter(is_earlier).collect();
             let found = job
                 .batch()
-                .map(|(callback, _)| (callback, plain_search(&alone.machine, callback, &after)));
+                .map(|(callback, _)| (callback, naive_search(&alone.machine, callback, &after)));
             let Outcome::Retried(mut outcomes) = alone.apply(Command::RetryJob(vec![*id])) else {
                 panic!()
             };
             let outcome = outcomes.remove(0);
             if let Some((callback, found)) = found {
                 let (at, judged) = match found {
-                    Found::Nobody => (0, RetryOutcome::Retried),
-                    Found::Waiter(other) => (1, RetryOutcome::Cycle(other)),
-                    Found::TooMany => (2, RetryOutcome::Cycle(callback)),
+                    SearchResult::NoCycle => (0, RetryOutcome::Retried),
+                    SearchResult::Waiter(other) => (1, RetryOutcome::Cycle(other)),
+                    SearchResult::TooMany => (2, RetryOutcome::Cycle(callback)),
                 };
                 seen[at] += 1;
                 assert_eq!(outcome, judged, "seed {seed}, job {id}");
@@ -238,25 +250,27 @@ fn first_member_of_each_batch_gets_the_same_search_budget() {
     let mut rig = Rig::new().unchecked();
     // The batches have from one fewer to two more dependents than the search limit.
     let waits_for = |at: u64| (1..=4).filter(|batch| at < max + batch - 2).collect::<Vec<_>>();
-    let mut jobs: Vec<NewJob> = (1..=9).map(|number| tied(number, None, vec![], true)).collect();
-    jobs.extend([command(10), tied(11, None, vec![10], false)]);
-    jobs.extend((0..max + 2).map(|at| tied(100 + at, None, waits_for(at), false)));
+    let mut jobs: Vec<NewJob> =
+        (1..=9).map(|number| linked_job(number, None, vec![], true)).collect();
+    jobs.extend([command(10), linked_job(11, None, vec![10], false)]);
+    jobs.extend((0..max + 2).map(|at| linked_job(100 + at, None, waits_for(at), false)));
     // In a diamond, jobs after the join count once.
-    jobs.extend([tied(20, Some(6), vec![5], false), tied(21, Some(6), vec![5], false)]);
-    jobs.extend((0..max - 4).map(|at| tied(5_000 + at, None, vec![6], false)));
+    jobs.extend([linked_job(20, Some(6), vec![5], false), linked_job(21, Some(6), vec![5], false)]);
+    jobs.extend((0..max - 4).map(|at| linked_job(5_000 + at, None, vec![6], false)));
     // The same with one job too many.
-    jobs.extend([tied(22, Some(8), vec![7], false), tied(23, Some(8), vec![7], false)]);
-    jobs.extend((0..max - 3).map(|at| tied(10_000 + at, None, vec![8], false)));
+    jobs.extend([linked_job(22, Some(8), vec![7], false), linked_job(23, Some(8), vec![7], false)]);
+    jobs.extend((0..max - 3).map(|at| linked_job(10_000 + at, None, vec![8], false)));
     assert!(submit(&mut rig, jobs).iter().all(|it| *it == SubmitOutcome::Created));
 
     let batches = [1, 2, 3, 4, 5, 7];
-    let search = |batch: &u64| plain_search(&rig.machine, id(*batch), &[id(11)]);
-    let expected: Vec<Found> = batches.iter().map(search).collect();
-    let (nobody, too_many) = (Found::Nobody, Found::TooMany);
+    let search = |batch: &u64| naive_search(&rig.machine, id(*batch), &[id(11)]);
+    let expected: Vec<SearchResult> = batches.iter().map(search).collect();
+    let (nobody, too_many) = (SearchResult::NoCycle, SearchResult::TooMany);
     assert_eq!(expected, [nobody, nobody, too_many, too_many, nobody, too_many]);
-    let new = |batch: &u64| tied(20_000 + batch, Some(*batch), vec![11], false);
+    let new = |batch: &u64| linked_job(20_000 + batch, Some(*batch), vec![11], false);
     let outcomes = submit(&mut rig, batches.iter().map(new).collect());
-    let judged = outcomes.iter().zip(batches).map(|(it, batch)| of_submit(it, id(batch)));
+    let judged =
+        outcomes.iter().zip(batches).map(|(it, batch)| submit_search_result(it, id(batch)));
     assert_eq!(judged.collect::<Vec<_>>(), expected);
 }
 

@@ -10,7 +10,7 @@ use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX, UniqueUntil};
 use crate::queue::tests::builders::{id, worker};
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::groups::{rig, submit_to, with};
+use crate::queue::tests::scheduler::groups::{member_with, rig, submit_to_groups};
 use crate::types::{Fence, Incarnation, Level, UniqueKey};
 
 #[test]
@@ -18,7 +18,7 @@ fn final_report_and_final_exit_code_skip_the_retries() {
     let mut rig = rig(9);
     let job = |number, code: u8| {
         let setup = Setup { final_codes: [code].into(), ..Setup::default() }.shared();
-        with(number, "", Options { retries: 5, setup, ..Options::default() })
+        member_with(number, "", Options { retries: 5, setup, ..Options::default() })
     };
     rig.apply(Command::SubmitJob(vec![job(1, 2), job(2, 1), job(3, 2)]));
     assert_eq!(rig.start(), [1, 2, 3]);
@@ -33,13 +33,13 @@ fn final_report_and_final_exit_code_skip_the_retries() {
 #[test]
 fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
     let mut rig = rig(9);
-    submit_to(&mut rig, 1, &[""]);
-    rig.submit(with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));
+    submit_to_groups(&mut rig, 1, &[""]);
+    rig.submit(member_with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::RetryAfter(5_000));
-    rig.pass(4_999);
+    rig.advance_clock(4_999);
     assert_eq!(rig.start(), NONE);
-    rig.pass(1);
+    rig.advance_clock(1);
     for _ in 1..RETRIES_MAX {
         assert_eq!(rig.start(), [1]);
         rig.fail(1, NextStep::RetryAfter(0));
@@ -54,8 +54,8 @@ fn counted_delays_and_errors_share_the_retries() {
     let steps = [NextStep::Usual, NextStep::CountedRetryAfter(0), NextStep::RetryAfter(0)];
     // Each sequence of four failures is a number in base 3.
     for sequence in 0..81 {
-        let mut rig = Rig::at(Level::PLACEMENT).with_worker(1);
-        rig.submit(with(1, "", Options { retries: 2, backoff_ms: 0, ..Options::default() }));
+        let mut rig = Rig::at_level(Level::PLACEMENT).with_worker(1);
+        rig.submit(member_with(1, "", Options { retries: 2, backoff_ms: 0, ..Options::default() }));
         let mut used = 0;
         for next in [1, 3, 9, 27].map(|digit| steps[sequence / digit % 3]) {
             assert_eq!(rig.start(), [1]);
@@ -71,14 +71,14 @@ fn counted_delays_and_errors_share_the_retries() {
 
 #[test]
 fn counted_delay_is_exact_and_holds_its_group() {
-    let mut rig = Rig::restoring(Level::PLACEMENT).with_worker(1);
-    rig.submit(with(1, "a", Options { retries: 1, ..Options::default() }));
-    rig.submit(with(2, "a", Options::default()));
+    let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
+    rig.submit(member_with(1, "a", Options { retries: 1, ..Options::default() }));
+    rig.submit(member_with(2, "a", Options::default()));
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::CountedHoldGroup(5_000));
-    rig.pass(4_999);
+    rig.advance_clock(4_999);
     assert_eq!(rig.start(), NONE);
-    rig.pass(1);
+    rig.advance_clock(1);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::CountedRetryAfter(5_000));
     assert_eq!((rig.status(1), rig.start()), (Status::Failed, vec![2]));
@@ -87,8 +87,8 @@ fn counted_delay_is_exact_and_holds_its_group() {
 #[test]
 fn assignments_offer_counted_delays_from_level_9() {
     for (level, expected) in [(Level::RESILIENCE, false), (Level::PLACEMENT, true)] {
-        let mut rig = Rig::at(level).with_worker(1);
-        rig.submit(with(1, "", Options { retries: 1, ..Options::default() }));
+        let mut rig = Rig::at_level(level).with_worker(1);
+        rig.submit(member_with(1, "", Options { retries: 1, ..Options::default() }));
         assert_eq!(rig.start(), [1]);
         let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
         assert_eq!(sent[0].details().counts_delays, expected);
@@ -98,7 +98,7 @@ fn assignments_offer_counted_delays_from_level_9() {
 #[test]
 fn hold_blocks_only_its_group_and_outlives_its_job() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["a", "a", "b"]);
+    submit_to_groups(&mut rig, 1, &["a", "a", "b"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(5_000));
     rig.cancel(1);
@@ -106,19 +106,19 @@ fn hold_blocks_only_its_group_and_outlives_its_job() {
     rig.finish(3, true);
     assert_eq!(rig.start(), NONE);
     assert!(rig.reason(2, "group_held").contains("until 1970-01-01T00:00:06Z"));
-    rig.pass(5_000);
+    rig.advance_clock(5_000);
     assert_eq!(rig.start(), [2]);
 }
 
 #[test]
 fn run_now_ends_delays_and_holds_but_not_dependencies() {
     let mut rig = rig(9);
-    submit_to(&mut rig, 1, &["a"]);
+    submit_to_groups(&mut rig, 1, &["a"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     let later = || Options { delay_ms: Some(60_000), ..Options::default() };
-    rig.submit(with(2, "", later()));
-    rig.submit(with(3, "", Options { after: JobIds::new([id(2)]), ..later() }));
+    rig.submit(member_with(2, "", later()));
+    rig.submit(member_with(3, "", Options { after: JobIds::new([id(2)]), ..later() }));
     let outcome = rig.apply(Command::RunNow([1, 2, 3, 4].map(id).into()));
     let results = vec![Ok(()), Ok(()), Ok(()), Err(ChangeError::NotFound)];
     assert_eq!(outcome, Outcome::JobsChanged(results));
@@ -133,7 +133,7 @@ fn run_now_ends_delays_and_holds_but_not_dependencies() {
 #[test]
 fn note_applies_only_to_its_own_attempt() {
     let mut rig = rig(9);
-    submit_to(&mut rig, 1, &[""]);
+    submit_to_groups(&mut rig, 1, &[""]);
     rig.start();
     let note = |fence| {
         Command::NoteAttempt(AttemptNote::new(id(1), fence, Note::Next(NextStep::RetryAfter(10))))
@@ -141,7 +141,7 @@ fn note_applies_only_to_its_own_attempt() {
     assert_ne!(rig.apply(note(Fence(1))), Outcome::ProgressNoted(UpdateOutcome::Applied));
     assert_eq!(rig.apply(note(rig.fence(1))), Outcome::ProgressNoted(UpdateOutcome::Applied));
     rig.finish(1, false);
-    rig.pass(10);
+    rig.advance_clock(10);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, false);
     assert_eq!(rig.status(1), Status::Failed);
@@ -153,7 +153,7 @@ fn key_until_started_admits_one_running_and_one_waiting_job() {
     let job = |number| {
         let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
         let options = Options { unique, unique_until, ..Options::default() };
-        with(number, "", Options { retries: 1, backoff_ms: 0, ..options })
+        member_with(number, "", Options { retries: 1, backoff_ms: 0, ..options })
     };
     assert_eq!(rig.submit(job(1)), SubmitOutcome::Created);
     assert_ne!(rig.submit(job(2)), SubmitOutcome::Created);
@@ -173,7 +173,7 @@ fn manual_retry_is_rejected_while_another_job_uses_the_key() {
     let mut rig = rig(9);
     let job = |number| {
         let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
-        with(number, "a", Options { unique, unique_until, ..Options::default() })
+        member_with(number, "a", Options { unique, unique_until, ..Options::default() })
     };
     rig.submit(job(1));
     assert_eq!(rig.start(), [1]);
@@ -183,7 +183,7 @@ fn manual_retry_is_rejected_while_another_job_uses_the_key() {
     rig.fail(2, NextStep::RetryAfter(10));
     let retry = || Command::RetryJob(vec![id(1)]);
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
-    rig.pass(10);
+    rig.advance_clock(10);
     assert_eq!(rig.start(), [2]);
     rig.finish(2, true);
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
@@ -194,22 +194,22 @@ fn manual_retry_is_rejected_while_another_job_uses_the_key() {
 fn run_now_restarts_the_ttl_of_a_delayed_job() {
     let mut rig = rig(9);
     let options = Options { delay_ms: Some(60_000), ttl_ms: Some(1_000), ..Options::default() };
-    rig.submit(with(1, "", options));
-    rig.pass(500);
+    rig.submit(member_with(1, "", options));
+    rig.advance_clock(500);
     rig.apply(Command::RunNow(vec![id(1)]));
-    rig.pass(999);
+    rig.advance_clock(999);
     assert_eq!(rig.status(1), Status::Pending);
-    rig.pass(1);
+    rig.advance_clock(1);
     assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
 fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
     let mut rig = rig(9);
-    submit_to(&mut rig, 1, &["", ""]);
+    submit_to_groups(&mut rig, 1, &["", ""]);
     for (number, other) in [(3, 1), (4, 2)] {
         let after = JobIds::new([id(other)]);
-        rig.submit(with(number, "", Options { after, ..Options::default() }));
+        rig.submit(member_with(number, "", Options { after, ..Options::default() }));
     }
     rig.cancel(2);
     assert_eq!(rig.start(), [1]);

@@ -18,7 +18,7 @@ fn higher_priority_first_and_commit_order_within_one() {
     for (number, priority) in [(1, 5), (2, 0), (3, 9), (4, 5), (5, 9)] {
         rig.submit(command_with(number, of(priority)));
     }
-    assert_eq!(rig.scheduled(), [3, 5, 1, 4, 2].map(id));
+    assert_eq!(rig.scheduled_jobs(), [3, 5, 1, 4, 2].map(id));
 }
 
 #[test]
@@ -47,16 +47,16 @@ fn delayed_job_waits_for_its_time_and_then_in_its_old_place() {
     ));
     rig.submit(command_with(3, Options { at_ms: Some(Millis(1)), ..Options::default() }));
     rig.submit(command(4));
-    assert_eq!(rig.scheduled(), [3, 4].map(id), "a time that is over is no delay");
+    assert_eq!(rig.scheduled_jobs(), [3, 4].map(id), "a time that is over is no delay");
     assert_eq!(rig.machine.counts().held, 2);
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now + 500)));
     assert_eq!(rig.assign(vec![pair(1, "w", 1)]), 0, "it is held");
-    rig.pass(499);
-    assert_eq!(rig.scheduled(), [3, 4].map(id));
-    rig.pass(1);
-    assert_eq!(rig.scheduled(), [1, 3, 4].map(id));
-    rig.pass(400);
-    assert_eq!(rig.scheduled(), [1, 2, 3, 4].map(id));
+    rig.advance_clock(499);
+    assert_eq!(rig.scheduled_jobs(), [3, 4].map(id));
+    rig.advance_clock(1);
+    assert_eq!(rig.scheduled_jobs(), [1, 3, 4].map(id));
+    rig.advance_clock(400);
+    assert_eq!(rig.scheduled_jobs(), [1, 2, 3, 4].map(id));
     assert_eq!((rig.machine.counts().held, rig.machine.next_wake_ms()), (0, None));
 }
 
@@ -67,7 +67,7 @@ fn job_that_was_not_begun_within_its_ttl_fails_and_one_that_was_goes_on() {
     rig.submit(command_with(1, ttl.clone()));
     rig.submit(command_with(2, ttl.clone()));
     let fence = rig.assign_one(2, "w", 1);
-    rig.pass(1_000);
+    rig.advance_clock(1_000);
     assert_eq!(rig.events, [Event::Ended { job: id(1), status: Status::Failed }]);
     assert_eq!(rig.error(1), "not begun within its ttl of 1s");
     assert_eq!(rig.status(2), Status::Running);
@@ -75,9 +75,9 @@ fn job_that_was_not_begun_within_its_ttl_fails_and_one_that_was_goes_on() {
     assert_eq!(rig.machine.next_wake_ms(), None);
     // A retry restarts the expiry period.
     assert_eq!(rig.retry(1), RetryOutcome::Retried);
-    rig.pass(999);
+    rig.advance_clock(999);
     assert_eq!(rig.status(1), Status::Pending);
-    rig.pass(1);
+    rig.advance_clock(1);
     assert_eq!(rig.status(1), Status::Failed);
 }
 
@@ -88,9 +88,9 @@ fn ttl_counts_from_the_time_to_start_at() {
         1,
         Options { delay_ms: Some(5_000), ttl_ms: Some(1_000), ..Options::default() },
     ));
-    rig.pass(5_999);
+    rig.advance_clock(5_999);
     assert_eq!(rig.status(1), Status::Pending);
-    rig.pass(1);
+    rig.advance_clock(1);
     assert_eq!(rig.status(1), Status::Failed);
 }
 
@@ -108,10 +108,10 @@ fn failed_attempts_are_followed_by_pauses_that_double_until_none_is_left() {
         assert_eq!((job.status, job.attempt), (Status::Pending, attempt + 1));
         let pause = job.held_ms().unwrap().0 - rig.now;
         assert!((least..=least + least / 4).contains(&pause), "{pause}");
-        rig.pass(pause - 1);
-        assert!(rig.scheduled().is_empty());
-        rig.pass(1);
-        assert_eq!(rig.scheduled(), [id(1)]);
+        rig.advance_clock(pause - 1);
+        assert!(rig.scheduled_jobs().is_empty());
+        rig.advance_clock(1);
+        assert_eq!(rig.scheduled_jobs(), [id(1)]);
         assert_eq!(rig.report(update(1, fence, false)), UpdateOutcome::Applied, "still the same");
         let other = rig.report(update(1, fence, true));
         assert!(matches!(other, UpdateOutcome::StaleFence { .. }), "not what was said: {other:?}");
@@ -136,7 +136,7 @@ fn lost_workers_cost_attempts_and_a_job_has_as_many_as_it_asks_for() {
         for job in [1, 2] {
             rig.assign(vec![pair(job, "w", start)]);
         }
-        rig.lose("w", start);
+        rig.lose_worker("w", start);
     }
     let attempts = [1, 2].map(|number| rig.machine.job(id(number)).unwrap().attempt);
     assert_eq!((rig.status(1), rig.status(2), attempts), (Status::Failed, Status::Failed, [3, 2]));
@@ -149,7 +149,7 @@ fn tags_send_a_job_to_a_worker_that_has_them_all() {
     rig.submit(command_with(1, Options { tags: tags(&["gpu", "zone=a"]), ..Options::default() }));
     rig.submit(command_with(2, Options { tags: tags(&["gpu"]), ..Options::default() }));
     rig.submit(command(3));
-    assert_eq!(rig.scheduled(), [id(3)], "nobody has them, and nobody is held up");
+    assert_eq!(rig.scheduled_jobs(), [id(3)], "nobody has them, and nobody is held up");
     let gpu = registration("g", 1, 1, Serves::Commands);
     rig.register(Registration { tags: tags(&["gpu"]), ..gpu });
     let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 9);
@@ -258,7 +258,7 @@ fn failed_jobs_outlive_the_others_and_what_a_limit_drops_is_counted() {
     }
     let is_kept = |rig: &Rig| [1, 2].map(|number| rig.machine.job(id(number)).is_some());
     assert_eq!((is_kept(&rig), rig.machine.counts().dead_dropped), ([false, true], 0));
-    rig.pass(10_001);
+    rig.advance_clock(10_001);
     assert_eq!((is_kept(&rig), rig.machine.counts().dead_dropped), ([false, false], 1));
 }
 
@@ -270,7 +270,7 @@ fn many_jobs_due_at_once_take_several_entries() {
     rig.apply(Command::SubmitJob((0..600).map(delayed).collect()));
     let held: Vec<u64> = (0..3)
         .map(|_| {
-            rig.pass(10);
+            rig.advance_clock(10);
             rig.machine.counts().held
         })
         .collect();

@@ -13,16 +13,16 @@ use crate::types::{Incarnation, Level, Millis, QueueName, UniqueKey};
 /// The default `kill_after`, and one lease.
 const GRACE_MS: u64 = 8000;
 
-fn after(other: u64, policy: AfterFailed) -> Options {
+fn options_after(other: u64, policy: AfterFailed) -> Options {
     Options { after: JobIds::new([id(other)]), after_failed: Some(policy), ..Options::default() }
 }
 
-fn unique() -> Options {
+fn unique_options() -> Options {
     Options { unique: UniqueKey::new("key").ok(), ..Options::default() }
 }
 
 fn rig(jobs: impl IntoIterator<Item = NewJob>) -> Rig {
-    let mut rig = Rig::at(Level::ORDERING).with_worker(64);
+    let mut rig = Rig::at_level(Level::ORDERING).with_worker(64);
     rig.submit_all(jobs);
     rig
 }
@@ -43,7 +43,7 @@ fn retry(rig: &mut Rig, number: u64) {
 }
 
 /// Checks that a job cannot start, and that a snapshot keeps that state. Returns what `why` says.
-fn blocked(rig: &mut Rig, number: u64) -> String {
+fn assert_blocked(rig: &mut Rig, number: u64) -> String {
     assert_eq!(rig.assign(vec![pair(number, "w", 1)]), 0, "job {number} starts");
     assert_eq!(rig.status(number), Status::Pending);
     assert_eq!(restored(&rig.machine), rig.machine);
@@ -54,12 +54,12 @@ fn blocked(rig: &mut Rig, number: u64) -> String {
 #[test]
 fn retried_job_waits_until_its_failed_prerequisite_has_completed() {
     for policy in [AfterFailed::Fail, AfterFailed::Cancel] {
-        let mut rig = rig([command(1), command_with(2, after(1, policy))]);
+        let mut rig = rig([command(1), command_with(2, options_after(1, policy))]);
         rig.run(1, false);
         retry(&mut rig, 2);
-        assert!(blocked(&mut rig, 2).contains(&format!("{} (failed)", id(1))));
+        assert!(assert_blocked(&mut rig, 2).contains(&format!("{} (failed)", id(1))));
         retry(&mut rig, 1);
-        blocked(&mut rig, 2);
+        assert_blocked(&mut rig, 2);
         rig.run(1, true);
         rig.run(2, true);
     }
@@ -67,7 +67,8 @@ fn retried_job_waits_until_its_failed_prerequisite_has_completed() {
 
 #[test]
 fn job_retried_while_its_prerequisite_is_stopping_keeps_waiting() {
-    let dependents = (2..=5).map(|number| command_with(number, after(1, AfterFailed::Fail)));
+    let dependents =
+        (2..=5).map(|number| command_with(number, options_after(1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(dependents));
     let fence = rig.assign_one(1, "w", 1);
     rig.cancel(1);
@@ -78,7 +79,7 @@ fn job_retried_while_its_prerequisite_is_stopping_keeps_waiting() {
     rig.release("w", 1, &[(1, fence)], false);
     assert_eq!([3, 5].map(|number| rig.status(number)), [Status::Failed; 2]);
     for number in [2, 4] {
-        assert!(blocked(&mut rig, number).contains(&format!("{} (cancelled)", id(1))));
+        assert!(assert_blocked(&mut rig, number).contains(&format!("{} (cancelled)", id(1))));
     }
     retry(&mut rig, 1);
     rig.run(1, false);
@@ -87,7 +88,8 @@ fn job_retried_while_its_prerequisite_is_stopping_keeps_waiting() {
 
 #[test]
 fn job_retried_before_all_dependents_are_notified_keeps_waiting() {
-    let dependents = (2..=900).map(|number| command_with(number, after(1, AfterFailed::Fail)));
+    let dependents =
+        (2..=900).map(|number| command_with(number, options_after(1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(dependents));
     rig.run(1, false);
     retry(&mut rig, 2);
@@ -95,7 +97,7 @@ fn job_retried_before_all_dependents_are_notified_keeps_waiting() {
     while rig.machine.dependencies().is_due() {
         rig.apply(Command::Tick);
     }
-    blocked(&mut rig, 2);
+    assert_blocked(&mut rig, 2);
     assert!((3..=900).all(|number| rig.status(number) == Status::Failed));
 }
 
@@ -103,9 +105,12 @@ fn job_retried_before_all_dependents_are_notified_keeps_waiting() {
 fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() {
     for (first, second) in [(2, 3), (3, 2)] {
         let callback = command_with(1, Options { hold: true, ..Options::default() });
-        let mut rig = rig([callback, command_with(2, after(1, AfterFailed::Fail))]);
+        let mut rig = rig([callback, command_with(2, options_after(1, AfterFailed::Fail))]);
         rig.cancel(2);
-        rig.submit(command_with(3, Options { batch: Some(id(1)), ..after(2, AfterFailed::Fail) }));
+        rig.submit(command_with(
+            3,
+            Options { batch: Some(id(1)), ..options_after(2, AfterFailed::Fail) },
+        ));
         retry(&mut rig, first);
         let Outcome::Retried(outcomes) = rig.apply(Command::RetryJob(vec![id(second)])) else {
             panic!()
@@ -118,9 +123,9 @@ fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() 
 fn bulk_retry_rejects_every_small_cycle() {
     let mut rig = rig([command_with(1, Options { hold: true, ..Options::default() })]);
     for number in 10..20 {
-        rig.submit(command_with(number, after(1, AfterFailed::Fail)));
+        rig.submit(command_with(number, options_after(1, AfterFailed::Fail)));
         rig.cancel(number);
-        let member = Options { batch: Some(id(1)), ..after(number, AfterFailed::Fail) };
+        let member = Options { batch: Some(id(1)), ..options_after(number, AfterFailed::Fail) };
         rig.submit(command_with(number + 10, member));
         retry(&mut rig, number + 10);
     }
@@ -130,7 +135,8 @@ fn bulk_retry_rejects_every_small_cycle() {
 
 #[test]
 fn dependents_fail_with_a_job_that_is_retried_after_its_prerequisite_was_purged() {
-    let chain = (2..=4).map(|number| command_with(number, after(number - 1, AfterFailed::Fail)));
+    let chain =
+        (2..=4).map(|number| command_with(number, options_after(number - 1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(chain));
     rig.run(1, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
@@ -142,7 +148,7 @@ fn dependents_fail_with_a_job_that_is_retried_after_its_prerequisite_was_purged(
 #[test]
 fn ignoring_prerequisites_also_skips_the_start_time() {
     for is_retried_first in [false, true] {
-        let timed = Options { at_ms: Some(Millis(60_000)), ..after(1, AfterFailed::Fail) };
+        let timed = Options { at_ms: Some(Millis(60_000)), ..options_after(1, AfterFailed::Fail) };
         let mut rig = rig([command(1), command_with(2, timed)]);
         rig.run(1, false);
         if is_retried_first {
@@ -157,7 +163,7 @@ fn ignoring_prerequisites_also_skips_the_start_time() {
 fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
     let mut rig = rig([command(1)]);
     rig.run(1, false);
-    rig.submit(command_with(2, after(1, AfterFailed::Fail)));
+    rig.submit(command_with(2, options_after(1, AfterFailed::Fail)));
     retry(&mut rig, 2);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     assert_eq!(rig.status(2), Status::Failed);
@@ -174,8 +180,11 @@ fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
 fn retried_job_with_a_purged_prerequisite_leaves_its_key_to_the_next_job() {
     let mut rig = rig([command(1)]);
     rig.run(1, false);
-    rig.submit(command_with(2, Options { unique: unique().unique, ..after(1, AfterFailed::Fail) }));
-    assert_eq!(rig.submit(command_with(3, unique())), SubmitOutcome::Created);
+    rig.submit(command_with(
+        2,
+        Options { unique: unique_options().unique, ..options_after(1, AfterFailed::Fail) },
+    ));
+    assert_eq!(rig.submit(command_with(3, unique_options())), SubmitOutcome::Created);
     rig.run(3, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     let outcome = rig.apply(Command::RetryJob(vec![id(2), id(3)]));
@@ -185,7 +194,7 @@ fn retried_job_with_a_purged_prerequisite_leaves_its_key_to_the_next_job() {
 
 #[test]
 fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
-    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Fail))]);
+    let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Fail))]);
     rig.run(1, true);
     rig.run(2, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
@@ -197,7 +206,7 @@ fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
 
 #[test]
 fn ignoring_prerequisites_releases_only_a_job_that_was_retried() {
-    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Fail))]);
+    let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Fail))]);
     let ignore = || Command::RetryJobIgnoringAfter(vec![id(2)]);
     assert_eq!(rig.apply(ignore()), Outcome::Retried(vec![RetryOutcome::Refused(Status::Pending)]));
     rig.run(1, false);
@@ -205,15 +214,15 @@ fn ignoring_prerequisites_releases_only_a_job_that_was_retried() {
     rig.apply(ignore());
     rig.run(2, false);
     retry(&mut rig, 2);
-    blocked(&mut rig, 2);
+    assert_blocked(&mut rig, 2);
 }
 
 #[test]
 fn released_job_waits_again_when_its_prerequisite_is_retried() {
-    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Run))]);
+    let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Run))]);
     rig.run(1, false);
     retry(&mut rig, 1);
-    blocked(&mut rig, 2);
+    assert_blocked(&mut rig, 2);
     rig.run(1, false);
     rig.run(2, true);
 }
@@ -227,7 +236,7 @@ fn retried_job_keeps_its_start_time_and_counts_its_ttl_from_there() {
         rig.cancel(1);
         retry(&mut rig, 1);
         rig.now = 59_999;
-        blocked(&mut rig, 1);
+        assert_blocked(&mut rig, 1);
         rig.now = 60_000;
         rig.run(1, true);
     }
@@ -240,9 +249,9 @@ fn retried_callback_waits_for_its_members_one_by_one() {
     rig.run(3, false);
     retry(&mut rig, 1);
     for (member, failed) in [(2, "2 of 2"), (3, "1 of 2")] {
-        assert!(blocked(&mut rig, 1).contains(failed));
+        assert!(assert_blocked(&mut rig, 1).contains(failed));
         retry(&mut rig, member);
-        blocked(&mut rig, 1);
+        assert_blocked(&mut rig, 1);
         rig.run(member, true);
     }
     rig.run(1, true);
@@ -270,7 +279,7 @@ fn released_callback_waits_again_when_a_member_is_retried() {
     rig.run(2, false);
     rig.run(3, true);
     retry(&mut rig, 2);
-    blocked(&mut rig, 1);
+    assert_blocked(&mut rig, 1);
     rig.run(2, true);
     rig.run(1, true);
 }
@@ -279,27 +288,27 @@ fn released_callback_waits_again_when_a_member_is_retried() {
 fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
     for how in ["report", "release", "lost", "expired"] {
         let other = |job| NewJob { queue: queue("other"), ..job };
-        let dependent = |number| other(command_with(number, after(1, AfterFailed::Run)));
-        let mut rig = rig([command_with(1, unique()), command(2), dependent(3)]);
+        let dependent = |number| other(command_with(number, options_after(1, AfterFailed::Run)));
+        let mut rig = rig([command_with(1, unique_options()), command(2), dependent(3)]);
         rig.register_commands("gone", 1);
         let fence = rig.assign_one(1, "gone", 1);
         rig.cancel(1);
         assert_eq!(rig.status(1), Status::Cancelled);
-        assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Created);
+        assert_eq!(rig.submit(command_with(4, unique_options())), SubmitOutcome::Created);
         rig.submit(dependent(5));
         rig.apply(Command::PurgeJob(vec![id(1)]));
         for number in [3, 4, 5] {
-            assert!(blocked(&mut rig, number).contains("still stopping on gone"));
+            assert!(assert_blocked(&mut rig, number).contains("still stopping on gone"));
         }
         rig.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Limit(Some(1))));
         rig.now += GRACE_MS - 1;
         let expire = || Command::ExpireAttempts(vec![(id(1), fence)]);
         rig.apply(expire());
-        assert!(blocked(&mut rig, 2).contains("1 of 1"));
+        assert!(assert_blocked(&mut rig, 2).contains("1 of 1"));
         match how {
             "report" => drop(rig.report(update(1, fence, false))),
             "release" => assert_eq!(rig.release("gone", 1, &[(1, fence)], false), 0),
-            "lost" => assert_eq!(rig.lose("gone", 1), 1),
+            "lost" => assert_eq!(rig.lose_worker("gone", 1), 1),
             _ => {
                 rig.now += 1;
                 rig.apply(expire());
@@ -316,10 +325,10 @@ fn cancelled_attempt_holds_its_own_retry_and_its_callback() {
         rig.run(3, true);
         let fence = rig.assign_one(2, "w", 1);
         rig.cancel(2);
-        blocked(&mut rig, 1);
+        assert_blocked(&mut rig, 1);
         if is_retried {
             retry(&mut rig, 2);
-            blocked(&mut rig, 2);
+            assert_blocked(&mut rig, 2);
         }
         rig.release("w", 1, &[(2, fence)], false);
         if is_retried {
@@ -356,7 +365,7 @@ fn retry_waits_until_the_expired_attempt_has_stopped() {
         rig.now += GRACE_MS - 1;
         rig.apply(expire());
         assert_eq!(rig.status(1), Status::Pending);
-        blocked(&mut rig, 1);
+        assert_blocked(&mut rig, 1);
         if is_confirmed {
             rig.apply(Command::UpdateJobStatus(update(1, fence, false)));
         } else {
@@ -370,18 +379,18 @@ fn retry_waits_until_the_expired_attempt_has_stopped() {
 #[test]
 fn expired_attempt_holds_key_and_dependents_even_after_a_purge() {
     let mut rig = rig([
-        command_with(1, Options { timeout_ms: Some(1000), ..unique() }),
-        command_with(2, after(1, AfterFailed::Run)),
-        command_with(3, after(1, AfterFailed::Fail)),
+        command_with(1, Options { timeout_ms: Some(1000), ..unique_options() }),
+        command_with(2, options_after(1, AfterFailed::Run)),
+        command_with(3, options_after(1, AfterFailed::Fail)),
     ]);
     let fence = rig.assign_one(1, "w", 1);
     rig.now += 1000 + GRACE_MS;
     rig.apply(Command::ExpireAttempts(vec![(id(1), fence)]));
     assert_eq!(rig.status(1), Status::Failed);
-    assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Created);
+    assert_eq!(rig.submit(command_with(4, unique_options())), SubmitOutcome::Created);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     for number in [2, 3, 4] {
-        assert!(blocked(&mut rig, number).contains("still stopping on w"));
+        assert!(assert_blocked(&mut rig, number).contains("still stopping on w"));
     }
     rig.report(update(1, fence, false));
     rig.run(2, true);
@@ -400,22 +409,25 @@ fn setting_a_rate_counts_from_the_last_start() {
     rig.apply(rate(2));
     rig.run(1, true);
     rig.apply(rate(2));
-    blocked(&mut rig, 2);
+    assert_blocked(&mut rig, 2);
     rig.now += 10_000;
     rig.apply(rate(3));
-    blocked(&mut rig, 2);
+    assert_blocked(&mut rig, 2);
     rig.now += 10_000;
     rig.run(2, true);
 }
 
 #[test]
 fn held_key_never_drops_a_prerequisite_or_a_batch() {
-    let tied = |other| Options { unique: unique().unique, ..after(other, AfterFailed::Fail) };
+    let tied = |other| Options {
+        unique: unique_options().unique,
+        ..options_after(other, AfterFailed::Fail)
+    };
     let callback = command_with(2, Options { hold: true, ..Options::default() });
     let mut rig = rig([command(1), callback, command_with(3, tied(1))]);
     assert_eq!(rig.submit(command_with(4, tied(1))), SubmitOutcome::Taken(id(3)));
-    assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Taken(id(3)));
-    for options in [tied(2), Options { batch: Some(id(2)), ..unique() }] {
+    assert_eq!(rig.submit(command_with(4, unique_options())), SubmitOutcome::Taken(id(3)));
+    for options in [tied(2), Options { batch: Some(id(2)), ..unique_options() }] {
         assert_eq!(
             rig.submit(command_with(4, options)),
             SubmitOutcome::Untied(Untied::HolderNotTied(id(3)))

@@ -6,20 +6,20 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::queue::tests::builders::id;
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::groups::{rig, with};
+use crate::queue::tests::scheduler::groups::{member_with, rig};
 use crate::types::{Level, UniqueKey};
 
-fn replacing(number: u64) -> NewJob {
+fn replacing_job(number: u64) -> NewJob {
     let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
     let retried = Options { retries: 5, backoff_ms: 1_000, ..Options::default() };
-    with(number, "", Options { unique, unique_until, replace: true, ..retried })
+    member_with(number, "", Options { unique, unique_until, replace: true, ..retried })
 }
 
 /// Returns a rig in which job 1 is running.
-fn started(level: Level) -> Rig {
+fn rig_with_running_job(level: Level) -> Rig {
     let mut rig = rig(9);
-    rig.raise(level);
-    rig.submit(replacing(1));
+    rig.raise_level(level);
+    rig.submit(replacing_job(1));
     assert_eq!(rig.start(), [1]);
     rig
 }
@@ -27,28 +27,32 @@ fn started(level: Level) -> Rig {
 #[test]
 fn job_that_waits_for_a_retry_is_replaced_from_level_8() {
     for (level, next) in [(Level::GROUPS, vec![]), (Level::RESILIENCE, vec![2])] {
-        let mut rig = started(level);
+        let mut rig = rig_with_running_job(level);
         rig.finish(1, false);
-        assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created);
+        assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created);
         assert_eq!(rig.start(), next);
     }
 }
 
 #[test]
 fn waiting_successor_is_replaced_too() {
-    let mut rig = started(Level::RESILIENCE);
-    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created);
+    let mut rig = rig_with_running_job(Level::RESILIENCE);
+    assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created);
     assert_eq!(rig.start(), NONE, "a running job is not replaced");
     rig.finish(1, false);
-    rig.submit(replacing(3));
+    rig.submit(replacing_job(3));
     assert_eq!([1, 2].map(|it| rig.machine.status_of(id(it))), [Some(Status::Cancelled); 2]);
     assert_eq!(rig.start(), [3]);
 }
 
 #[test]
 fn job_with_dependents_is_not_replaced() {
-    let mut rig = started(Level::RESILIENCE);
-    rig.submit(with(2, "", Options { after: JobIds::ordered([id(1)]), ..Options::default() }));
+    let mut rig = rig_with_running_job(Level::RESILIENCE);
+    rig.submit(member_with(
+        2,
+        "",
+        Options { after: JobIds::ordered([id(1)]), ..Options::default() },
+    ));
     rig.finish(1, false);
-    assert_eq!(rig.submit(replacing(3)), SubmitOutcome::Untied(Untied::HolderAwaited(id(1))));
+    assert_eq!(rig.submit(replacing_job(3)), SubmitOutcome::Untied(Untied::HolderAwaited(id(1))));
 }

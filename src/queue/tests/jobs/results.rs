@@ -21,7 +21,7 @@ use crate::wire::message::{Code, Reply, Request};
 
 fn rig(limits: Limits) -> Rig {
     let mut rig = Rig::with_limits(limits);
-    rig.raise(Level::RESULTS);
+    rig.raise_level(Level::RESULTS);
     rig.register_commands("w", 64);
     rig
 }
@@ -58,7 +58,7 @@ fn results(rig: &Rig, number: u64) -> Vec<Bytes> {
     }
 }
 
-fn listed(rig: &Rig, mut filter: Filter) -> Vec<JobId> {
+fn listed_ids(rig: &Rig, mut filter: Filter) -> Vec<JobId> {
     let mut ids = Vec::new();
     filter.limit = 2;
     loop {
@@ -71,33 +71,36 @@ fn listed(rig: &Rig, mut filter: Filter) -> Vec<JobId> {
     }
 }
 
-fn meta(value: &str) -> Options {
+fn meta_options(value: &str) -> Options {
     Options { meta: [("task", value)].into_iter().collect(), ..Options::default() }
 }
 
-fn after(numbers: &[u64]) -> Options {
+fn options_after(numbers: &[u64]) -> Options {
     Options { after: JobIds::ordered(numbers.iter().map(|it| id(*it))), ..Options::default() }
 }
 
-fn member() -> Options {
+fn member_options() -> Options {
     Options { batch: Some(id(1)), ..Options::default() }
 }
 
 #[test]
 fn metadata_is_in_the_digest_but_not_in_the_identity() {
     let (mut one, mut other) = (rig(Limits::default()), rig(Limits::default()));
-    submit(&mut one, 1, meta("a"));
-    submit(&mut other, 1, meta("b"));
+    submit(&mut one, 1, meta_options("a"));
+    submit(&mut other, 1, meta_options("b"));
     assert_ne!(one.machine.digest(), other.machine.digest());
-    assert_eq!(submit(&mut one, 1, meta("b")), SubmitOutcome::Known);
+    assert_eq!(submit(&mut one, 1, meta_options("b")), SubmitOutcome::Known);
     assert_eq!(submit(&mut one, 1, Options::default()), SubmitOutcome::Known);
     assert_eq!(
-        submit(&mut one, 1, Options { retries: 1, ..meta("a") }),
+        submit(&mut one, 1, Options { retries: 1, ..meta_options("a") }),
         SubmitOutcome::AlreadyExists
     );
-    submit(&mut one, 2, meta("b"));
+    submit(&mut one, 2, meta_options("b"));
     one.restore();
-    assert_eq!(listed(&one, Filter { meta: meta("a").meta, ..Filter::default() }), [id(1)]);
+    assert_eq!(
+        listed_ids(&one, Filter { meta: meta_options("a").meta, ..Filter::default() }),
+        [id(1)]
+    );
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn order_of_prerequisites_is_kept_only_at_the_level_that_has_it() {
     let (mut old, mut sorted) = (Rig::new(), Rig::new());
     for (rig, order) in [(&mut old, [2, 1]), (&mut sorted, [1, 2])] {
         rig.submit_commands([1, 2]);
-        submit(rig, 3, after(&order));
+        submit(rig, 3, options_after(&order));
     }
     assert_eq!(old.machine, sorted.machine);
     assert_eq!(read(&old, ReadInputs::new(id(3), None)), Err(Code::FailedPrecondition));
@@ -168,11 +171,11 @@ fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
         let mut rig = rig(Limits { finished_count_max, ..Limits::default() });
         rig.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Retain(rule)));
         rig.submit_commands([5, 6, 7]);
-        submit(&mut rig, 1, Options { hold: true, ..after(&[6, 5, 6]) });
-        submit(&mut rig, 2, after(&[5]));
+        submit(&mut rig, 1, Options { hold: true, ..options_after(&[6, 5, 6]) });
+        submit(&mut rig, 2, options_after(&[5]));
         // Members are submitted in descending id order, and outnumber what one entry releases.
         let members: Vec<u64> = (100..170).rev().collect();
-        members.iter().for_each(|number| drop(submit(&mut rig, *number, member())));
+        members.iter().for_each(|number| drop(submit(&mut rig, *number, member_options())));
         rig.apply(Command::CloseBatch(id(1)));
         for number in (100..170).chain([5, 6, 7]) {
             run(&mut rig, number, true, number.to_string());
@@ -191,14 +194,14 @@ fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
         assert_eq!(results(&rig, 1), expected);
         let ids: Vec<JobId> = members.iter().map(|number| id(*number)).collect();
         let batch = Filter { batch: Some(id(1)), ..Filter::default() };
-        assert_eq!(listed(&rig, batch.clone()), ids);
-        assert!(listed(&rig, Filter { newest: true, ..batch }).iter().rev().eq(&ids));
+        assert_eq!(listed_ids(&rig, batch.clone()), ids);
+        assert!(listed_ids(&rig, Filter { newest: true, ..batch }).iter().rev().eq(&ids));
         run(&mut rig, 1, true, "");
         settle(&mut rig);
-        assert_eq!(listed(&rig, Filter::default()), [id(2), id(5)]);
+        assert_eq!(listed_ids(&rig, Filter::default()), [id(2), id(5)]);
         rig.cancel(2);
         settle(&mut rig);
-        assert_eq!(listed(&rig, Filter::default()), []);
+        assert_eq!(listed_ids(&rig, Filter::default()), []);
     }
 }
 
@@ -209,7 +212,7 @@ fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
         let mut rig = rig(limits);
         submit(&mut rig, 1, Options { hold: true, ..Options::default() });
         for number in 2..10 {
-            submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
+            submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member_options() });
             run(&mut rig, number, true, vec![0; len]);
         }
         rig.restore();
@@ -222,7 +225,7 @@ fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
 
 /// Lets retention finish its work, with a snapshot after every entry.
 fn finish_purging(rig: &mut Rig) {
-    rig.pass(10_000);
+    rig.advance_clock(10_000);
     for _ in 0..20 {
         rig.restore();
         if rig.machine.next_wake_ms().is_none_or(|at| at.0 > rig.now) {
@@ -247,15 +250,19 @@ fn failed_job_keeps_its_inputs_also_if_it_failed_before_level_8() {
             submit(
                 &mut rig,
                 1,
-                Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[5]) },
+                Options {
+                    hold: true,
+                    after_failed: Some(AfterFailed::Fail),
+                    ..options_after(&[5])
+                },
             );
-            submit(&mut rig, 2, member());
-            submit(&mut rig, 3, member());
+            submit(&mut rig, 2, member_options());
+            submit(&mut rig, 3, member_options());
             rig.apply(Command::CloseBatch(id(1)));
             for number in [5, 2, 3] {
                 run(&mut rig, number, number != 3, number.to_string());
             }
-            rig.raise(level);
+            rig.raise_level(level);
             rig.apply(change.clone());
             finish_purging(&mut rig);
             assert_eq!(rig.machine.counts().completed, kept);
@@ -274,18 +281,18 @@ fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
     let mut rig = rig(Limits { finished_count_max: 0, ..Limits::default() });
     submit(&mut rig, 1, Options { hold: true, ..Options::default() });
     for number in 100..170 {
-        submit(&mut rig, number, member());
+        submit(&mut rig, number, member_options());
         run(&mut rig, number, true, "");
     }
     rig.apply(Command::CloseBatch(id(1)));
     run(&mut rig, 1, false, "");
-    rig.raise(Level::RESILIENCE);
+    rig.raise_level(Level::RESILIENCE);
     rig.restore();
     rig.apply(Command::DropJob(vec![id(1)]));
     finish_purging(&mut rig);
     assert_eq!(rig.machine.counts().completed, 4);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    assert_eq!(listed(&rig, Filter::default()), []);
+    assert_eq!(listed_ids(&rig, Filter::default()), []);
 }
 
 #[test]
@@ -293,32 +300,32 @@ fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
     // The budget has room for six of these results.
     let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
     let mut rig = rig(limits);
-    rig.raise(Level::RESILIENCE);
+    rig.raise_level(Level::RESILIENCE);
     rig.submit_commands(10..18);
-    submit(&mut rig, 1, after(&[10, 11, 12, 13, 14, 15]));
+    submit(&mut rig, 1, options_after(&[10, 11, 12, 13, 14, 15]));
     (10..16).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
     run(&mut rig, 1, false, "");
-    submit(&mut rig, 2, after(&[10, 16, 17]));
+    submit(&mut rig, 2, options_after(&[10, 16, 17]));
     (16..18).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
     finish_purging(&mut rig);
-    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 13, 14, 15, 16, 17].map(id));
+    assert_eq!(listed_ids(&rig, Filter::default()), [1, 2, 10, 13, 14, 15, 16, 17].map(id));
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 100_000, ..limits }));
     finish_purging(&mut rig);
-    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 16, 17].map(id));
+    assert_eq!(listed_ids(&rig, Filter::default()), [1, 2, 10, 16, 17].map(id));
 }
 
 #[test]
 fn failed_jobs_that_are_inputs_of_each_other_expire() {
     let mut rig = rig(Limits { dead_age_ms_max: 1000, ..Limits::default() });
-    rig.raise(Level::RESILIENCE);
+    rig.raise_level(Level::RESILIENCE);
     submit(
         &mut rig,
         1,
-        Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[]) },
+        Options { hold: true, after_failed: Some(AfterFailed::Fail), ..options_after(&[]) },
     );
-    submit(&mut rig, 2, Options { ttl_ms: Some(10), ..after(&[1]) });
-    rig.pass(20);
-    submit(&mut rig, 3, Options { batch: Some(id(1)), ..after(&[2]) });
+    submit(&mut rig, 2, Options { ttl_ms: Some(10), ..options_after(&[1]) });
+    rig.advance_clock(20);
+    submit(&mut rig, 3, Options { batch: Some(id(1)), ..options_after(&[2]) });
     rig.apply(Command::CloseBatch(id(1)));
     assert_eq!(rig.machine.counts().failed, 3);
     finish_purging(&mut rig);
@@ -330,7 +337,7 @@ fn purged_inputs_and_stale_fences_are_errors_and_pages_are_bounded() {
     let mut rig = rig(Limits::default());
     submit(&mut rig, 1, Options { hold: true, ..Options::default() });
     for number in 2..6 {
-        submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
+        submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member_options() });
         run(&mut rig, number, true, vec![0; 900_000]);
     }
     rig.apply(Command::CloseBatch(id(1)));
@@ -364,7 +371,7 @@ fn cron_records_outcomes_and_runs_its_failure_command() {
         let outcome = rig.machine.crons().get(&name).unwrap().view(false).last_outcome().unwrap();
         assert_eq!((outcome.job, outcome.failures), (id(number), failures));
     }
-    let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
+    let history = listed_ids(&rig, Filter { cron: Some(name), ..Filter::default() });
     assert_eq!((&history[..3], history.len()), (&[id(1), id(2), id(3)][..], 5));
     let handler = rig.machine.view(history[3]).unwrap();
     let words = ["/bin/sh", "-c", "./notify"].map(String::from);
@@ -403,7 +410,7 @@ fn failure_command_gets_the_end_of_a_long_output_with_a_notice() {
         let end = "z".repeat(kept);
         run(&mut rig, 1, false, format!("{start}{end}"));
         rig.restore();
-        let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
+        let history = listed_ids(&rig, Filter { cron: Some(name), ..Filter::default() });
         let handler = history.into_iter().find(|job| *job != id(1)).unwrap();
         let options = rig.machine.view(handler).unwrap().options.unwrap();
         let stdin = options.setup.as_ref().unwrap().stdin.clone().unwrap();

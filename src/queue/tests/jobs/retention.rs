@@ -20,7 +20,7 @@ fn finish(rig: &mut Rig, number: u64, bytes: &'static [u8]) {
     assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
 }
 
-fn kept(rig: &Rig, numbers: std::ops::RangeInclusive<u64>) -> Vec<u64> {
+fn retained_jobs(rig: &Rig, numbers: std::ops::RangeInclusive<u64>) -> Vec<u64> {
     numbers.filter(|number| rig.machine.job(id(*number)).is_some()).collect()
 }
 
@@ -31,7 +31,7 @@ fn finished_beyond_count_are_forgotten_oldest_ending_first() {
     for number in [3, 1, 4, 2] {
         rig.cancel(number);
     }
-    assert_eq!(kept(&rig, 1..=4), [2, 4]);
+    assert_eq!(retained_jobs(&rig, 1..=4), [2, 4]);
     assert_eq!(rig.machine.counts().forgotten, 2);
 }
 
@@ -44,9 +44,9 @@ fn finished_beyond_bytes_are_forgotten_whatever_the_count() {
     for number in 1..=3 {
         finish(&mut rig, number, b"1234");
     }
-    assert_eq!(kept(&rig, 1..=3), [2, 3]);
+    assert_eq!(retained_jobs(&rig, 1..=3), [2, 3]);
     finish(&mut rig, 4, b"12345");
-    assert_eq!(kept(&rig, 1..=4), [4]);
+    assert_eq!(retained_jobs(&rig, 1..=4), [4]);
 }
 
 #[test]
@@ -66,10 +66,10 @@ fn finished_beyond_age_are_forgotten_with_the_next_entry() {
     finish(&mut rig, 1, b"");
     rig.now += 10_000;
     rig.submit_commands([2]);
-    assert_eq!(kept(&rig, 1..=2), [1, 2], "at the limit it is kept");
+    assert_eq!(retained_jobs(&rig, 1..=2), [1, 2], "at the limit it is kept");
     rig.now += 1;
     rig.submit_commands([3]);
-    assert_eq!(kept(&rig, 1..=3), [2, 3], "what waits has no age");
+    assert_eq!(retained_jobs(&rig, 1..=3), [2, 3], "what waits has no age");
 }
 
 #[test]
@@ -147,19 +147,19 @@ fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
         assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
     }
     retain(&mut rig, "a", by_count(1));
-    rig.settle();
-    assert_eq!(kept(&rig, 1..=6), [1, 2, 3, 4, 5, 6], "somebody may wait for their ends");
+    rig.apply_due_work();
+    assert_eq!(retained_jobs(&rig, 1..=6), [1, 2, 3, 4, 5, 6], "somebody may wait for their ends");
     rig.now = rig.machine.next_wake_ms().unwrap().0;
-    rig.settle();
-    assert_eq!(kept(&rig, 1..=6), [1, 3, 5, 6]);
+    rig.apply_due_work();
+    assert_eq!(retained_jobs(&rig, 1..=6), [1, 3, 5, 6]);
     for number in [8, 10] {
         finish(&mut rig, number, b"");
         assert_eq!(rig.submit(payload(number + 100, "a", b"")), SubmitOutcome::Created);
         assert_eq!(rig.cancel(number + 100), CancelOutcome::Cancelled);
     }
     rig.now += RULE_KEEPS_MS + 1;
-    rig.settle();
-    assert_eq!(kept(&rig, 1..=200), [1, 3, 5, 8, 10, 110]);
+    rig.apply_due_work();
+    assert_eq!(retained_jobs(&rig, 1..=200), [1, 3, 5, 8, 10, 110]);
     retain(&mut rig, "a", None);
     assert!(rig.machine.rules(&queue("a")).is_none());
 }
@@ -176,11 +176,11 @@ fn rule_by_age_takes_effect_when_its_time_comes_and_nothing_else_happens() {
     assert_eq!(due, Millis(1_000 + 5_001), "a tick will come then");
     rig.now = due.0 - 1;
     rig.apply(Command::Tick);
-    assert_eq!(kept(&rig, 1..=2), [1, 2]);
+    assert_eq!(retained_jobs(&rig, 1..=2), [1, 2]);
     rig.now = due.0;
-    assert_eq!((rig.settle(), kept(&rig, 1..=2)), (1, vec![2]));
+    assert_eq!((rig.apply_due_work(), retained_jobs(&rig, 1..=2)), (1, vec![2]));
     rig.now += 2_000;
-    assert_eq!((rig.settle(), kept(&rig, 1..=2)), (1, vec![]));
+    assert_eq!((rig.apply_due_work(), retained_jobs(&rig, 1..=2)), (1, vec![]));
     assert_eq!(rig.machine.next_wake_ms(), None);
 }
 
@@ -191,7 +191,7 @@ fn limits_of_the_cluster_hold_where_they_keep_less() {
     for number in 1..=5 {
         finish(&mut rig, number, b"");
     }
-    assert_eq!(kept(&rig, 1..=5), [4, 5]);
+    assert_eq!(retained_jobs(&rig, 1..=5), [4, 5]);
 }
 
 #[test]
@@ -212,15 +212,15 @@ fn retention_rule_is_applied_in_bounded_steps() {
     // A restored machine must continue identically.
     let mut other = Rig { machine: restored(&rig.machine), ..Rig::new() };
     other.now = rig.now;
-    assert!(rig.settle() > 20);
-    other.settle();
+    assert!(rig.apply_due_work() > 20);
+    other.apply_due_work();
     assert_eq!(rig.machine.digest(), other.machine.digest());
-    assert_eq!(kept(&rig, 1..=2_000), [1_998, 1_999, 2_000]);
+    assert_eq!(retained_jobs(&rig, 1..=2_000), [1_998, 1_999, 2_000]);
 }
 
 /// A finished job in the naive model.
 #[derive(Clone, Copy)]
-struct Past {
+struct FinishedJob {
     number: u64,
     queue: usize,
     at: u64,
@@ -228,13 +228,13 @@ struct Past {
 }
 
 /// Keeps the finished jobs that the rules retain at `now`, in finish order.
-fn model(past: &mut Vec<Past>, rules: &[Option<Retain>; 2], now: u64) {
+fn apply_model(past: &mut Vec<FinishedJob>, rules: &[Option<Retain>; 2], now: u64) {
     for (queue, rule) in rules.iter().enumerate() {
         let Some(rule) = rule else { continue };
         for (is_dead, count, age_ms) in
             [(false, rule.count, rule.age_ms), (true, rule.dead_count, rule.dead_age_ms)]
         {
-            let of = |it: &&Past| it.queue == queue && it.is_dead == is_dead;
+            let of = |it: &&FinishedJob| it.queue == queue && it.is_dead == is_dead;
             let all: Vec<u64> = past.iter().filter(of).map(|it| it.number).collect();
             let first = count.map_or(0, |count| {
                 all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX))
@@ -258,7 +258,8 @@ fn rules_keep_what_a_naive_model_keeps() {
         let queues = vec![queue("a"), queue("b")];
         let serves = Serves::Payloads(queues);
         rig.register(registration("p", 1, 4, serves));
-        let (mut past, mut rules): (Vec<Past>, [Option<Retain>; 2]) = (Vec::new(), [None, None]);
+        let (mut past, mut rules): (Vec<FinishedJob>, [Option<Retain>; 2]) =
+            (Vec::new(), [None, None]);
         for number in 1..=120 {
             rig.now += rng.u64(0..800);
             let at = usize::from(rng.bool());
@@ -289,13 +290,13 @@ fn rules_keep_what_a_naive_model_keeps() {
                     } else {
                         rig.cancel(number);
                     }
-                    past.push(Past { number, queue: at, at: rig.now, is_dead });
+                    past.push(FinishedJob { number, queue: at, at: rig.now, is_dead });
                 }
             }
-            rig.settle();
-            model(&mut past, &rules, rig.now);
+            rig.apply_due_work();
+            apply_model(&mut past, &rules, rig.now);
             let expected: Vec<u64> = past.iter().map(|it| it.number).collect();
-            assert_eq!(kept(&rig, 1..=120), expected, "seed {seed}, step {number}");
+            assert_eq!(retained_jobs(&rig, 1..=120), expected, "seed {seed}, step {number}");
         }
     }
 }

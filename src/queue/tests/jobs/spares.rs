@@ -25,7 +25,7 @@ const RESULT_BYTES: usize = 15_000;
 const LEVELS: [Level; 2] = [Level::ELEMENTS, Level::ARRAY_RESULTS];
 
 fn rig(level: Level, limits: Limits) -> Rig {
-    let mut rig = Rig::restoring(level).with_worker(4);
+    let mut rig = Rig::with_round_trips(level).with_worker(4);
     rig.apply(Command::SetLimits(limits));
     rig
 }
@@ -55,7 +55,7 @@ fn submit_array(rig: &mut Rig, array: u64, size: u32) {
 
 fn complete_elements(rig: &mut Rig, array: u64, positions: Range<u64>, result_bytes: usize) {
     positions.for_each(|position| complete(rig, element_id(id(array), position), result_bytes));
-    rig.settle();
+    rig.apply_due_work();
 }
 
 fn run_array(rig: &mut Rig, array: u64, size: u32, result_bytes: usize) {
@@ -90,17 +90,17 @@ fn elements_are_kept_as_long_as_their_array_under_every_limit() {
             rig.apply(change.clone());
             submit_array(rig, ARRAY, 5);
             complete_elements(rig, ARRAY, 0..4, 2_000);
-            rig.pass(2 * age_ms);
+            rig.advance_clock(2 * age_ms);
             complete_elements(rig, ARRAY, 4..5, 2_000);
-            rig.pass(2 * RULE_KEEPS_MS);
-            rig.settle();
+            rig.advance_clock(2 * RULE_KEEPS_MS);
+            rig.apply_due_work();
             assert_eq!(rig.status(ARRAY), Status::Completed);
             assert_eq!(stored(rig, ARRAY) == 5, level == Level::ARRAY_RESULTS, "{change:?}");
 
             rig.submit_commands([2]);
             complete(rig, id(2), 2_000);
-            rig.pass(2 * age_ms);
-            rig.settle();
+            rig.advance_clock(2 * age_ms);
+            rig.apply_due_work();
             assert!(rig.machine.job(id(ARRAY)).is_none(), "{change:?}");
             assert_eq!(stored(rig, ARRAY), 0, "{change:?}");
         }
@@ -116,7 +116,7 @@ fn purging_an_array_purges_its_spares_over_several_entries() {
     assert!((100..200).contains(&stored(rig, ARRAY)));
     rig.machine.assert_consistent();
     rig.restore();
-    rig.settle();
+    rig.apply_due_work();
     assert_eq!(stored(rig, ARRAY), 0);
 }
 
@@ -132,7 +132,7 @@ fn spares_yield_to_the_inputs_of_unfinished_and_failed_jobs() {
         }
         run_array(rig, ARRAY, 6, RESULT_BYTES);
         rig.apply(Command::SetLimits(small_limits(1)));
-        rig.settle();
+        rig.apply_due_work();
         assert!((10..14).all(|number| rig.machine.job(id(number)).is_some()));
         assert_eq!(stored(rig, ARRAY), 2);
     }
@@ -177,7 +177,7 @@ fn spares_take_no_room_from_submits() {
     let accepted = LEVELS.map(|level| {
         let rig = &mut rig(level, small_limits(1)).unchecked();
         run_array(rig, ARRAY, 40, 1_500);
-        rig.pass(Limits::default().id_kept_ms + 1);
+        rig.advance_clock(Limits::default().id_kept_ms + 1);
         assert_eq!(stored(rig, ARRAY), if level == Level::ELEMENTS { 0 } else { 40 });
         let is_accepted = |number: &u64| {
             let outcome = rig.submit(command(*number));

@@ -17,8 +17,8 @@ const READER: u64 = 1;
 const INPUT: u64 = 2;
 
 /// Returns a rig in which the input has failed, and its dependent or callback is running.
-fn started(level: Level, is_batch: bool, retries: u32) -> Rig {
-    let mut rig = Rig::restoring(level).with_worker(4);
+fn rig_with_running_reader(level: Level, is_batch: bool, retries: u32) -> Rig {
+    let mut rig = Rig::with_round_trips(level).with_worker(4);
     let base = Options { retries, backoff_ms: 0, ..Options::default() };
     if is_batch {
         let member = Options { batch: Some(id(READER)), ..Options::default() };
@@ -38,7 +38,7 @@ fn started(level: Level, is_batch: bool, retries: u32) -> Rig {
 /// Returns a rig of each kind in which the reader has saved a step.
 fn with_step(level: Level, retries: u32) -> [Rig; 2] {
     [false, true].map(|is_batch| {
-        let mut rig = started(level, is_batch, retries);
+        let mut rig = rig_with_running_reader(level, is_batch, retries);
         save(&mut rig);
         rig
     })
@@ -105,7 +105,7 @@ fn a_retry_together_with_the_input_is_rejected() {
                 let (operation, action) = (OperationId(id(9)), Action::Retry);
                 rig.apply(Command::StageJobs(Stage { operation, action, offset: 0, ids: ids() }));
                 rig.apply(Command::RunStaged(RunStaged { operation, count: 2, from: 0 }));
-                rig.settle();
+                rig.apply_due_work();
             } else {
                 rig.apply(Command::RetryJob(ids()));
             }
@@ -160,7 +160,7 @@ fn a_running_job_fails_instead_of_completing() {
 #[test]
 fn without_steps_only_a_first_attempt_completes_and_is_marked() {
     for is_batch in [false, true] {
-        let rig = &mut started(Level::PLACEMENT, is_batch, 1);
+        let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1);
         let second = &mut rig.clone();
         repair_input(rig);
         rig.finish(READER, true);
@@ -191,7 +191,7 @@ fn the_rule_starts_at_its_level_and_covers_older_steps() {
         rig.run(READER, true);
         assert_eq!(rig.status(READER), Status::Completed);
 
-        upgraded.raise(Level::PLACEMENT);
+        upgraded.raise_level(Level::PLACEMENT);
         repair_input(upgraded);
         assert_only_a_restart_helps(upgraded);
     }
@@ -205,7 +205,7 @@ proptest! {
         is_batch: bool,
         events in prop::collection::vec((0u8..12, prop::bool::weighted(0.6)), 0..50),
     ) {
-        let rig = &mut started(Level::PLACEMENT, is_batch, 1).unchecked();
+        let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1).unchecked();
         let input = |rig: &Rig| (rig.job(INPUT).fence(), rig.status(INPUT) == Status::Completed);
         // What the running attempt found, and what the attempt that saved the step found.
         let (mut found, mut saved) = (input(rig), None);

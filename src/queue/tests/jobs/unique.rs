@@ -138,33 +138,33 @@ fn image_in_which_two_jobs_have_one_key_is_refused() {
     assert!(refused.unwrap().to_string().contains("unique key that another job holds"));
 }
 
-fn with(job: NewJob, change: impl FnOnce(&mut Options)) -> NewJob {
+fn with_options(job: NewJob, change: impl FnOnce(&mut Options)) -> NewJob {
     let mut options = job.options.as_deref().cloned().unwrap_or_default();
     change(&mut options);
     NewJob { options: Options::shared(options), ..job }
 }
 
-fn replacing(number: u64) -> NewJob {
-    with(unique(number, "k"), |it| it.replace = true)
+fn replacing_job(number: u64) -> NewJob {
+    with_options(unique(number, "k"), |it| it.replace = true)
 }
 
 #[test]
 fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
-    assert_eq!(Command::SubmitJob(vec![replacing(1)]).level(), Level::CORRECTIONS);
+    assert_eq!(Command::SubmitJob(vec![replacing_job(1)]).level(), Level::CORRECTIONS);
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
-    rig.submit(with(unique(1, "k"), |it| it.retries = 1));
+    rig.submit(with_options(unique(1, "k"), |it| it.retries = 1));
     let fence = rig.assign_one(1, "w", 1);
-    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Untied(Untied::HolderRuns(id(1))));
-    let same = NewJob { id: id(9), ..with(replacing(1), |it| it.retries = 1) };
+    assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Untied(Untied::HolderRuns(id(1))));
+    let same = NewJob { id: id(9), ..with_options(replacing_job(1), |it| it.retries = 1) };
     assert_eq!(rig.submit(same), SubmitOutcome::Taken(id(1)));
     rig.report(update(1, fence, false));
-    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created, "it waits for a retry");
+    assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created, "it waits for a retry");
     assert_eq!(rig.view(1).error, Some(format!("replaced by job {}", id(2))));
-    assert_eq!(rig.submit(replacing(3)), SubmitOutcome::Created);
-    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Known, "a late repeat undoes nothing");
+    assert_eq!(rig.submit(replacing_job(3)), SubmitOutcome::Created);
+    assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Known, "a late repeat undoes nothing");
     assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)));
-    assert_eq!(rig.waiting(), [id(3)]);
+    assert_eq!(rig.pending_jobs(), [id(3)]);
     assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
 }
 
@@ -172,18 +172,18 @@ fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
 fn replacement_that_is_refused_leaves_the_old_job() {
     let mut rig = Rig::new();
     rig.submit(unique(1, "k"));
-    let after = |job, other| with(job, |it| it.after = JobIds::new([id(other)]));
+    let after = |job, other| with_options(job, |it| it.after = JobIds::new([id(other)]));
     assert_eq!(
-        rig.submit(after(replacing(2), 9)),
+        rig.submit(after(replacing_job(2), 9)),
         SubmitOutcome::Untied(Untied::NoPrerequisite(id(9)))
     );
-    let twice = rig.apply(Command::SubmitAtomic(vec![replacing(2), replacing(3)]));
+    let twice = rig.apply(Command::SubmitAtomic(vec![replacing_job(2), replacing_job(3)]));
     assert!(matches!(twice, Outcome::SubmittedAtomic(Err(_))), "{twice:?}");
     let awaited = SubmitOutcome::Untied(Untied::HolderAwaited(id(1)));
-    assert_eq!(rig.submit(after(replacing(2), 1)), awaited);
+    assert_eq!(rig.submit(after(replacing_job(2), 1)), awaited);
     rig.submit(after(command(5), 1));
-    assert_eq!(rig.submit(replacing(2)), awaited);
-    assert_eq!(rig.waiting(), [id(1), id(5)]);
+    assert_eq!(rig.submit(replacing_job(2)), awaited);
+    assert_eq!(rig.pending_jobs(), [id(1), id(5)]);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn key_held_for_a_time_is_taken_from_a_failed_job_and_not_from_a_completed_one()
         rig.submit(unique_for(1, "k", 60_000));
         let fence = rig.assign_one(1, "w", 1);
         rig.report(update(1, fence, completed));
-        assert_eq!(rig.submit(replacing(2)), outcome);
+        assert_eq!(rig.submit(replacing_job(2)), outcome);
         assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
     }
 }

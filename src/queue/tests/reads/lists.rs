@@ -17,7 +17,7 @@ fn page(rig: &Rig, filter: &Filter) -> (Vec<JobId>, bool) {
     (views.iter().map(|view| view.id).collect(), more)
 }
 
-fn all() -> Filter {
+fn unfiltered() -> Filter {
     Filter { limit: usize::MAX, ..Filter::default() }
 }
 
@@ -46,7 +46,7 @@ fn list_filters_hold_together() {
     let fence = rig.machine.job(id(2)).unwrap().fence().unwrap();
     rig.report(update(2, fence, true));
     let with = |change: fn(&mut Filter)| {
-        let mut filter = all();
+        let mut filter = unfiltered();
         change(&mut filter);
         page(&rig, &filter).0
     };
@@ -94,16 +94,16 @@ fn list_page_with_large_outputs_ends_early() {
         let fence = Fence::new(index, number - 1);
         rig.report(StatusUpdate { job: id(number), fence, verdict });
     }
-    let (views, more) = rig.machine.list(&all());
+    let (views, more) = rig.machine.list(&unfiltered());
     assert_eq!((views.len() as u64 * OUTPUT_BYTES_MAX as u64, more), (LIST_BYTES_MAX, true));
-    let rest = Filter { after: Some(views.last().unwrap().id), ..all() };
+    let rest = Filter { after: Some(views.last().unwrap().id), ..unfiltered() };
     assert_eq!(page(&rig, &rest).0.len(), 36);
 }
 
 #[test]
 fn list_of_nothing_is_empty() {
     let mut rig = Rig::new();
-    assert_eq!(page(&rig, &all()), (vec![], false));
+    assert_eq!(page(&rig, &unfiltered()), (vec![], false));
     rig.submit(command(1));
     let none = Filter { limit: 0, ..Filter::default() };
     assert_eq!(page(&rig, &none), (vec![], true));
@@ -122,7 +122,7 @@ fn list_finds_by_tag_text_and_time() {
     rig.submit(payload(4, "mail", b"To: Echo@example.org"));
     rig.submit(payload(5, "mail", b"\xff echo"));
     let with = |change: fn(&mut Filter)| {
-        let mut filter = all();
+        let mut filter = unfiltered();
         change(&mut filter);
         page(&rig, &filter).0
     };
@@ -163,7 +163,7 @@ fn sparse_filter_returns_a_short_page_with_a_cursor() {
     let filter = Filter { after: None, ..filter };
     assert_eq!(page(&rig, &filter), (vec![id(last)], false), "by itself it goes on");
     // Without a filter, every scanned job is returned.
-    let all = rig.machine.page(&all());
+    let all = rig.machine.page(&unfiltered());
     assert_eq!((all.jobs.len(), all.next), (LOOKED_MAX, Some(id(LOOKED_MAX as u64 - 1))));
 }
 
@@ -181,7 +181,7 @@ fn pages_of_a_rare_status_are_in_order_of_id_both_ways() {
     for (status, plus) in [(Status::Failed, 0), (Status::Cancelled, 1), (Status::Running, 2)] {
         for (newest, order) in [(false, [10, 40, 70]), (true, [70, 40, 10])] {
             let [first, second, third] = order.map(|number| id(number + plus));
-            let filter = Filter { status: Some(status), newest, limit: 2, ..all() };
+            let filter = Filter { status: Some(status), newest, limit: 2, ..unfiltered() };
             assert_eq!(page(&rig, &filter), (vec![first, second], true));
             assert_eq!(page(&rig, &Filter { after: Some(second), ..filter }), (vec![third], false));
         }
@@ -189,7 +189,7 @@ fn pages_of_a_rare_status_are_in_order_of_id_both_ways() {
 }
 
 /// Returns all pages of a list. `between` runs after each page, and receives its last job.
-fn paged(rig: &mut Rig, mut filter: Filter, between: impl Fn(&mut Rig, JobId)) -> Vec<JobId> {
+fn all_pages(rig: &mut Rig, mut filter: Filter, between: impl Fn(&mut Rig, JobId)) -> Vec<JobId> {
     let mut ids: Vec<JobId> = Vec::new();
     loop {
         let page = rig.machine.page(&filter);
@@ -200,7 +200,7 @@ fn paged(rig: &mut Rig, mut filter: Filter, between: impl Fn(&mut Rig, JobId)) -
     }
 }
 
-fn newest(limit: usize) -> Filter {
+fn newest_filter(limit: usize) -> Filter {
     Filter { newest: true, by_submission: true, limit, ..Filter::default() }
 }
 
@@ -224,11 +224,11 @@ fn order_of_submission_ignores_ids_for_every_status() {
             let matches = |number: &u64| status.is_none_or(|it| rig.status(*number) == it);
             let mut expected: Vec<JobId> =
                 numbers.iter().copied().filter(matches).map(id).collect();
-            let oldest = Filter { status, newest: false, ..newest(2) };
-            assert_eq!(paged(&mut rig, oldest, |_, _| {}), expected, "{status:?}");
+            let oldest = Filter { status, newest: false, ..newest_filter(2) };
+            assert_eq!(all_pages(&mut rig, oldest, |_, _| {}), expected, "{status:?}");
             expected.reverse();
-            let filter = Filter { status, ..newest(2) };
-            assert_eq!(paged(&mut rig, filter, |_, _| {}), expected, "{status:?}");
+            let filter = Filter { status, ..newest_filter(2) };
+            assert_eq!(all_pages(&mut rig, filter, |_, _| {}), expected, "{status:?}");
         }
     }
 }
@@ -238,15 +238,15 @@ fn cursor_in_order_of_submission_outlives_its_job() {
     let mut rig = Rig::new();
     let ids = [0x90, 0xff, 0x00, 0x70, 0xfe].map(|byte| JobId([byte; 16]));
     rig.submit_all(ids.map(|id| NewJob { id, ..command(1) }));
-    let after = |id| Filter { after: Some(id), ..newest(1) };
+    let after = |id| Filter { after: Some(id), ..newest_filter(1) };
     assert_eq!(page(&rig, &after(ids[1])), (vec![ids[0]], false), "a job is a cursor too");
     let purge = |rig: &mut Rig, last| {
         rig.apply(Command::CancelJob(vec![last]));
         rig.apply(Command::PurgeJob(vec![last]));
     };
-    assert!(paged(&mut rig, newest(1), purge).iter().rev().eq(&ids));
-    assert!(rig.machine.cursor_fault(&after(ids[3])).is_some(), "a chosen id has no position");
-    assert_eq!(rig.machine.cursor_fault(&after(ids[2])), None, "the time in an id is a position");
+    assert!(all_pages(&mut rig, newest_filter(1), purge).iter().rev().eq(&ids));
+    assert!(rig.machine.cursor_error(&after(ids[3])).is_some(), "a chosen id has no position");
+    assert_eq!(rig.machine.cursor_error(&after(ids[2])), None, "the time in an id is a position");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn newest_page_costs_the_same_in_a_large_table() {
             rig.apply_unchecked(Command::SubmitJob(numbers.map(command).collect()));
         }
         let before = step_counter::total();
-        assert_eq!(page(&rig, &newest(10)).0, (1..=10).map(id).collect::<Vec<_>>());
+        assert_eq!(page(&rig, &newest_filter(10)).0, (1..=10).map(id).collect::<Vec<_>>());
         step_counter::total() - before
     };
     assert!(steps(10_000) <= 2 * steps(100));

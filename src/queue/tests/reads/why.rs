@@ -96,7 +96,7 @@ fn workers_that_do_other_work_or_are_gone_do_not_count() {
     }
     rig.apply(Command::ChangeWorker(worker("n"), Intake::Open));
     assert_eq!(reasons(&rig, 2), [Reason::Next]);
-    rig.lose("n", 1);
+    rig.lose_worker("n", 1);
     assert_eq!(reasons(&rig, 2), [Reason::NoWorker { is_payload: true }]);
 }
 

@@ -10,10 +10,10 @@ use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
 use crate::queue::tests::builders::{id, queue};
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::groups::{rig, set_rule, submit_to, with};
+use crate::queue::tests::scheduler::groups::{member_with, rig, set_rule, submit_to_groups};
 use crate::types::Tag;
 
-fn higher(rig: &Rig, number: u64) -> Option<u64> {
+fn higher_priority_count(rig: &Rig, number: u64) -> Option<u64> {
     let mut reasons = rig.machine.why(id(number)).unwrap().reasons.into_iter();
     reasons.find_map(|it| if let Reason::Behind { higher, .. } = it { Some(higher) } else { None })
 }
@@ -27,24 +27,28 @@ fn higher_priorities_are_counted_across_the_queue() {
         rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
         set_rule(&mut rig, rule);
         for (number, group) in (1..).zip(["big", "big", "big", "other", ""]) {
-            rig.submit(with(number, group, urgent()));
+            rig.submit(member_with(number, group, urgent()));
         }
         // No worker serves this job, so it delays nothing.
-        rig.submit(with(6, "gpu", Options { tags: Tags::new(Tag::new("gpu")), ..urgent() }));
-        submit_to(&mut rig, 11, &["small", ""]);
+        rig.submit(member_with(6, "gpu", Options { tags: Tags::new(Tag::new("gpu")), ..urgent() }));
+        submit_to_groups(&mut rig, 11, &["small", ""]);
         assert_eq!(rig.start(), [1]);
-        assert_eq!([11, 12].map(|number| higher(&rig, number)), [Some(4); 2], "{rule:?}");
+        assert_eq!(
+            [11, 12].map(|number| higher_priority_count(&rig, number)),
+            [Some(4); 2],
+            "{rule:?}"
+        );
         rig.fail(1, NextStep::HoldGroup(60_000));
-        assert_eq!(higher(&rig, 11), Some(2), "{rule:?}");
+        assert_eq!(higher_priority_count(&rig, 11), Some(2), "{rule:?}");
     }
 }
 
 #[test]
 fn advice_to_end_a_hold_never_names_a_scheduled_job() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["a"]);
-    rig.submit(with(2, "a", Options { delay_ms: Some(1 << 27), ..Options::default() }));
-    submit_to(&mut rig, 3, &["a"]);
+    submit_to_groups(&mut rig, 1, &["a"]);
+    rig.submit(member_with(2, "a", Options { delay_ms: Some(1 << 27), ..Options::default() }));
+    submit_to_groups(&mut rig, 3, &["a"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     for named in [3, 1] {
@@ -60,12 +64,12 @@ fn deadlock_is_named_without_revealing_other_queues() {
         |rig: &Rig, number| rig.machine.why(id(number)).unwrap().reasons[0].name() == "deadlock";
     for callback_queue in ["q", "other"] {
         let mut rig = rig(4);
-        let callback = with(1, "", Options { hold: true, ..Options::default() });
+        let callback = member_with(1, "", Options { hold: true, ..Options::default() });
         for job in [
             NewJob { queue: queue(callback_queue), ..callback },
-            with(2, "a", Options { after: JobIds::new([id(1)]), ..Options::default() }),
-            with(3, "a", Options { batch: Some(id(1)), ..Options::default() }),
-            with(4, "a", Options::default()),
+            member_with(2, "a", Options { after: JobIds::new([id(1)]), ..Options::default() }),
+            member_with(3, "a", Options { batch: Some(id(1)), ..Options::default() }),
+            member_with(4, "a", Options::default()),
         ] {
             assert_eq!(rig.submit(job), SubmitOutcome::Created);
         }

@@ -14,7 +14,7 @@ use crate::types::{GroupName, Level};
 pub(super) type Amounts<'a> = &'a [(&'a str, u64)];
 
 /// Returns the options of a sized job. Memory is in MiB.
-pub(super) fn sized(slots: u32, needs: Amounts<'_>) -> Options {
+pub(super) fn sized_options(slots: u32, needs: Amounts<'_>) -> Options {
     let need = needs.iter().map(|&(name, it)| (name.to_owned(), amount(name, it))).collect();
     let setup = Setup { slots: Some(slots).filter(|it| *it > 1), need, ..Setup::default() };
     Options { setup: setup.shared(), ..Options::default() }
@@ -52,14 +52,14 @@ pub(super) struct Fleet {
 
 impl Fleet {
     /// Creates a fleet that is checked and restored from a snapshot after each entry.
-    pub(super) fn restoring() -> Self {
-        let (rig, process) = (Rig::restoring(Level::PLACEMENT), ProcessId([1; 16]));
+    pub(super) fn with_round_trips() -> Self {
+        let (rig, process) = (Rig::with_round_trips(Level::PLACEMENT), ProcessId([1; 16]));
         Self { rig, memory: Memory::default(), process, last_job: 0 }
     }
 
     /// Creates a fleet whose cached skylines outlive the entries.
     pub(super) fn unchecked() -> Self {
-        Self { rig: Rig::at(Level::PLACEMENT).unchecked(), ..Self::restoring() }
+        Self { rig: Rig::at_level(Level::PLACEMENT).unchecked(), ..Self::with_round_trips() }
     }
 
     pub(super) fn register(&mut self, name: &str, host: &Host<'_>) {

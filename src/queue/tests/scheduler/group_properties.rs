@@ -73,7 +73,7 @@ struct Model {
 }
 
 impl Model {
-    fn follow(&mut self, before: &Machine, command: &Command, outcome: &Outcome, now: u64) {
+    fn apply(&mut self, before: &Machine, command: &Command, outcome: &Outcome, now: u64) {
         let key_of = |job: JobId| key(before.job(job)?);
         if let Command::ChangeGroupRules(queue, change) = command {
             let rules = self.rules.entry(queue.clone()).or_default();
@@ -128,7 +128,7 @@ proptest! {
             assert_eq!(machine.recount(), machine.digest());
             check_reasons(machine);
             if let Some((stamped, applied)) = stamped.zip(applied) {
-                model.follow(&before, &stamped.command, &applied.outcome, machine.now().0);
+                model.apply(&before, &stamped.command, &applied.outcome, machine.now().0);
                 for event in &applied.events {
                     let Event::Assigned { job, .. } = event else { continue };
                     model.check_start(machine, machine.job(*job).unwrap());

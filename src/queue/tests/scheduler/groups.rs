@@ -16,22 +16,22 @@ use crate::types::{GroupName, Level, Tag};
 
 /// Creates a rig at level 7 with the worker `w`.
 pub(crate) fn rig(slots: u32) -> Rig {
-    Rig::at(Level::GROUPS).with_worker(slots)
+    Rig::at_level(Level::GROUPS).with_worker(slots)
 }
 
 /// Builds a command. An empty name means no group.
 pub(crate) fn member(number: u64, name: &str, group: &str) -> NewJob {
-    NewJob { queue: queue(name), ..with(number, group, Options::default()) }
+    NewJob { queue: queue(name), ..member_with(number, group, Options::default()) }
 }
 
 /// Builds a command in the queue `q`.
-pub(crate) fn with(number: u64, group: &str, options: Options) -> NewJob {
+pub(crate) fn member_with(number: u64, group: &str, options: Options) -> NewJob {
     let options = Options::shared(Options { group: GroupName::new(group).ok(), ..options });
     NewJob { queue: queue("q"), options, ..command(number) }
 }
 
 /// Submits one job for each name to the queue `q`, numbered from `first`.
-pub(crate) fn submit_to(rig: &mut Rig, first: u64, groups: &[&str]) {
+pub(crate) fn submit_to_groups(rig: &mut Rig, first: u64, groups: &[&str]) {
     rig.submit_all((first..).zip(groups).map(|(number, group)| member(number, "q", group)));
 }
 
@@ -53,9 +53,9 @@ fn group_count(rig: &Rig) -> u64 {
 #[test]
 fn newcomer_gets_the_next_slot_from_a_flood_also_after_a_restore() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["flood"; 9]);
+    submit_to_groups(&mut rig, 1, &["flood"; 9]);
     assert_eq!(drain(&mut rig, 2), [1, 2]);
-    submit_to(&mut rig, 11, &["small", "small", "", ""]);
+    submit_to_groups(&mut rig, 11, &["small", "small", "", ""]);
     rig.restore();
     assert_eq!(drain(&mut rig, 7), [11, 13, 3, 12, 14, 4, 5]);
 }
@@ -63,10 +63,10 @@ fn newcomer_gets_the_next_slot_from_a_flood_also_after_a_restore() {
 #[test]
 fn stream_of_newcomers_does_not_starve_a_group() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["old"; 3]);
+    submit_to_groups(&mut rig, 1, &["old"; 3]);
     let mut order = drain(&mut rig, 1);
     for number in 11..15 {
-        submit_to(&mut rig, number, &[&format!("new {number}")]);
+        submit_to_groups(&mut rig, number, &[&format!("new {number}")]);
         order.extend(drain(&mut rig, 1));
     }
     assert_eq!(order, [1, 11, 2, 12, 13]);
@@ -75,9 +75,9 @@ fn stream_of_newcomers_does_not_starve_a_group() {
 #[test]
 fn priority_goes_before_turns() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["a"]);
+    submit_to_groups(&mut rig, 1, &["a"]);
     for number in [2, 3] {
-        rig.submit(with(number, "b", Options { priority: 9, ..Options::default() }));
+        rig.submit(member_with(number, "b", Options { priority: 9, ..Options::default() }));
     }
     assert_eq!(drain(&mut rig, 9), [2, 3, 1]);
 }
@@ -85,7 +85,7 @@ fn priority_goes_before_turns() {
 #[test]
 fn queues_take_turns_only_from_level_7() {
     for (level, expected) in [(Level::CORRECTIONS, [1, 2, 3, 4]), (Level::GROUPS, [1, 4, 2, 3])] {
-        let mut rig = Rig::at(level);
+        let mut rig = Rig::at_level(level);
         rig.register_commands("w", 1);
         for (number, name) in (1..).zip(["bulk", "bulk", "bulk", "mail"]) {
             rig.submit(member(number, name, ""));
@@ -98,10 +98,10 @@ fn queues_take_turns_only_from_level_7() {
 fn start_of_the_only_tagged_job_uses_the_turn_of_its_queue() {
     let tags = Tags::new([Tag::new("x").unwrap()]);
     for group in ["", "g"] {
-        let mut rig = Rig::at(Level::GROUPS);
+        let mut rig = Rig::at_level(Level::GROUPS);
         let worker = registration("w", 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags.clone(), ..worker });
-        rig.submit(with(1, group, Options { tags: tags.clone(), ..Options::default() }));
+        rig.submit(member_with(1, group, Options { tags: tags.clone(), ..Options::default() }));
         rig.submit(member(2, "q", ""));
         rig.submit(member(11, "other", ""));
         assert_eq!(drain(&mut rig, 3), [1, 11, 2]);
@@ -115,14 +115,15 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let payloads = registration("idle", 1, 1, Serves::Payloads(vec![queue("q")]));
     let tagged = Registration { tags: tags("y"), ..registration("idle", 1, 1, Serves::Commands) };
-    for (idle, last) in [(payloads, payload(4, "q", b"")), (tagged, with(4, "", needs("y")))] {
-        let mut rig = Rig::at(Level::GROUPS);
+    for (idle, last) in [(payloads, payload(4, "q", b"")), (tagged, member_with(4, "", needs("y")))]
+    {
+        let mut rig = Rig::at_level(Level::GROUPS);
         rig.register(Registration { tags: tags("x"), ..registration("w", 1, 1, Serves::Commands) });
         rig.register(idle);
         rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
-        (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
+        (1..=3).for_each(|number| _ = rig.submit(member_with(number, "", needs("x"))));
         rig.submit(last);
-        rig.submit(NewJob { queue: queue("other"), ..with(11, "", needs("x")) });
+        rig.submit(NewJob { queue: queue("other"), ..member_with(11, "", needs("x")) });
         assert_eq!(drain(&mut rig, 1), [1]);
         assert_eq!(rig.start(), [11, 4]);
     }
@@ -132,15 +133,15 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
 fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
-    let mut rig = Rig::at(Level::GROUPS);
+    let mut rig = Rig::at_level(Level::GROUPS);
     for name in ["x", "y"] {
         let worker = registration(name, 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags(name), ..worker });
     }
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
-    (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
-    rig.submit(with(4, "", needs("y")));
-    rig.submit(with(11, "g", needs("x")));
+    (1..=3).for_each(|number| _ = rig.submit(member_with(number, "", needs("x"))));
+    rig.submit(member_with(4, "", needs("y")));
+    rig.submit(member_with(11, "g", needs("x")));
     assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
 }
 
@@ -149,13 +150,13 @@ fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
 fn queue_with_many_tag_sets_takes_turns() {
     let needs = |names: &[&str]| Options { tags: tags(names), ..Options::default() };
     for rival in [member(11, "other", ""), member(11, "q", "g")] {
-        let mut rig = Rig::at(Level::GROUPS);
+        let mut rig = Rig::at_level(Level::GROUPS);
         let worker = registration("w", 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags(&["a", "b"]), ..worker });
-        submit_to(&mut rig, 1, &[""; 3]);
-        rig.submit(with(4, "", needs(&["a", "b"])));
+        submit_to_groups(&mut rig, 1, &[""; 3]);
+        rig.submit(member_with(4, "", needs(&["a", "b"])));
         for number in 100..132 {
-            rig.submit(with(number, "", needs(&[&format!("unserved{number}")])));
+            rig.submit(member_with(number, "", needs(&[&format!("unserved{number}")])));
         }
         rig.submit(rival);
         assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
@@ -166,7 +167,7 @@ fn queue_with_many_tag_sets_takes_turns() {
 fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
-    let mut rig = Rig::at(Level::GROUPS);
+    let mut rig = Rig::at_level(Level::GROUPS);
     for name in ["x", "y"] {
         rig.register(Registration {
             tags: tags(name),
@@ -177,11 +178,11 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
     rig.register_commands("unrelated", 32);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(10))));
     for number in 1..=5 {
-        rig.submit(NewJob { queue: queue("other"), ..with(number, "", needs("x")) });
-        rig.submit(with(10 + number, "", needs("y")));
+        rig.submit(NewJob { queue: queue("other"), ..member_with(number, "", needs("x")) });
+        rig.submit(member_with(10 + number, "", needs("y")));
     }
     let mut started = rig.start();
-    rig.submit(with(21, "", needs("x")));
+    rig.submit(member_with(21, "", needs("x")));
     for _ in 0..2 {
         started.iter().for_each(|number| rig.finish(*number, true));
         started = rig.start();
@@ -193,7 +194,7 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
 fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
-    submit_to(&mut rig, 1, &["a", "a", "b", "", ""]);
+    submit_to_groups(&mut rig, 1, &["a", "a", "b", "", ""]);
     assert_eq!(rig.start(), [1, 3, 4, 5]);
     assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
     let text = rig.reason(2, "group_at_limit");
@@ -207,7 +208,7 @@ fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
 fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
-    submit_to(&mut rig, 1, &["a", "a"]);
+    submit_to_groups(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     let fence = rig.fence(1);
     rig.cancel(1);
@@ -221,19 +222,23 @@ fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
 fn order_survives_retries_lost_workers_and_manual_retries() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
-    rig.submit(with(1, "a", Options { retries: 1, backoff_ms: 1_000, ..Options::default() }));
-    rig.submit(with(2, "a", Options { priority: 9, ..Options::default() }));
-    submit_to(&mut rig, 3, &["a", "a"]);
+    rig.submit(member_with(
+        1,
+        "a",
+        Options { retries: 1, backoff_ms: 1_000, ..Options::default() },
+    ));
+    rig.submit(member_with(2, "a", Options { priority: 9, ..Options::default() }));
+    submit_to_groups(&mut rig, 3, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, false);
     assert_eq!(rig.start(), NONE);
     let text = rig.reason(3, "group_order");
     assert!(text.contains("2 jobs are ahead") && text.contains("which is retried at"), "{text}");
-    rig.pass(2_000);
+    rig.advance_clock(2_000);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, true);
     assert_eq!(rig.start(), [2]);
-    rig.lose("w", 1);
+    rig.lose_worker("w", 1);
     rig.register_commands("other", 9);
     assert_eq!(rig.start(), [2]);
 
@@ -251,17 +256,17 @@ fn order_survives_retries_lost_workers_and_manual_retries() {
 fn rate_is_remembered_while_the_group_is_empty_and_no_longer() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 1_000 })));
-    submit_to(&mut rig, 1, &["a"]);
+    submit_to_groups(&mut rig, 1, &["a"]);
     assert_eq!(drain(&mut rig, 9), [1]);
-    submit_to(&mut rig, 2, &["a", "b"]);
+    submit_to_groups(&mut rig, 2, &["a", "b"]);
     assert_eq!(drain(&mut rig, 9), [3]);
     assert!(rig.reason(2, "group_rate").contains("at most 1 job in 1s"));
-    rig.pass(999);
+    rig.advance_clock(999);
     assert_eq!(rig.start(), NONE);
-    rig.pass(1);
+    rig.advance_clock(1);
     assert_eq!(drain(&mut rig, 9), [2]);
     assert_eq!(group_count(&rig), 1);
-    rig.pass(1_000);
+    rig.advance_clock(1_000);
     assert_eq!(group_count(&rig), 0);
 }
 
@@ -287,7 +292,7 @@ fn rule_change_binds_at_once_and_unblocks_over_several_entries() {
 fn why_counts_the_groups_ahead_and_names_holders_that_wait() {
     let mut rig = rig(9);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
-    submit_to(&mut rig, 1, &["a", "b", "c", "d"]);
+    submit_to_groups(&mut rig, 1, &["a", "b", "c", "d"]);
     assert_eq!(rig.start(), [1]);
     assert!(rig.reason(4, "turn").contains("behind 2 other groups"));
     rig.apply(Command::NoteAttempt(AttemptNote::new(id(1), rig.fence(1), Note::Awaits(id(4)))));
@@ -298,7 +303,7 @@ fn why_counts_the_groups_ahead_and_names_holders_that_wait() {
 #[test]
 fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["b", "a", "b", "c", "b", "c", ""]);
+    submit_to_groups(&mut rig, 1, &["b", "a", "b", "c", "b", "c", ""]);
     rig.start();
     let groups = rig.machine.groups(&queue("q"), 2);
     let rows = groups.busiest.iter().map(|it| (it.name.as_str(), it.pending, it.running));
@@ -312,20 +317,20 @@ fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
 fn rate_change_delays_only_groups_that_have_just_started_a_job() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
-    submit_to(&mut rig, 1, &["a", "a"]);
+    submit_to_groups(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
-    submit_to(&mut rig, 3, &["b", "b"]);
+    submit_to_groups(&mut rig, 3, &["b", "b"]);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
     assert_eq!(rig.start(), [3]);
-    rig.pass(1_000);
+    rig.advance_clock(1_000);
     assert_eq!(rig.start(), NONE);
 }
 
 #[test]
 fn jobs_of_a_group_share_only_equal_options() {
     let mut rig = rig(1);
-    submit_to(&mut rig, 1, &["a", "a"]);
-    rig.submit(with(3, "a", Options { retries: 2, ..Options::default() }));
+    submit_to_groups(&mut rig, 1, &["a", "a"]);
+    rig.submit(member_with(3, "a", Options { retries: 2, ..Options::default() }));
     let options = |number| rig.machine.job(id(number)).unwrap().options();
     assert!(std::ptr::eq(options(1), options(2)));
     assert_eq!([1, 2, 3].map(|number| options(number).retries), [0, 0, 2]);
@@ -335,7 +340,7 @@ fn jobs_of_a_group_share_only_equal_options() {
 fn job_of_a_full_group_counts_as_waiting() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
-    submit_to(&mut rig, 1, &["a", "a"]);
+    submit_to_groups(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     assert_eq!(rig.machine.first_waiting(&queue("q")).map(|job| job.id), Some(id(2)));
 }
@@ -345,9 +350,9 @@ fn why_names_the_limit_on_tag_combinations() {
     let mut rig = rig(9);
     for number in 1..=32 {
         let tags = Tags::new([Tag::new(format!("t{number}").as_str()).unwrap()]);
-        rig.submit(with(number, "a", Options { tags, priority: 9, ..Options::default() }));
+        rig.submit(member_with(number, "a", Options { tags, priority: 9, ..Options::default() }));
     }
-    submit_to(&mut rig, 33, &["a"]);
+    submit_to_groups(&mut rig, 33, &["a"]);
     assert_eq!(rig.start(), NONE);
     assert!(rig.reason(33, "group_tag_limit").contains("33 combinations"));
     assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
@@ -359,7 +364,7 @@ fn why_names_the_limit_on_tag_combinations() {
 fn job_that_does_not_fit_is_not_overtaken_by_its_group() {
     use SubmitOutcome::{Created, Exhausted, Known};
     let mut rig = rig(9);
-    submit_to(&mut rig, 1, &["a"]);
+    submit_to_groups(&mut rig, 1, &["a"]);
     let resident_bytes_max = rig.machine.resident_bytes() + 20_000;
     rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
     let words = ["echo".to_owned(), "x".repeat(30_000)];

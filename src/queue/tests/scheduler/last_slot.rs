@@ -9,7 +9,7 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::tests::builders::{id, queue, registration, worker};
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::groups::{rig, submit_to, with};
+use crate::queue::tests::scheduler::groups::{member_with, rig, submit_to_groups};
 use crate::types::{Incarnation, Level, Tag};
 
 fn gpu() -> Tags {
@@ -17,21 +17,21 @@ fn gpu() -> Tags {
 }
 
 fn gpu_job(number: u64, group: &str, priority: u8) -> NewJob {
-    with(number, group, Options { tags: gpu(), priority, ..Options::default() })
+    member_with(number, group, Options { tags: gpu(), priority, ..Options::default() })
 }
 
-fn per_group(limit: u32) -> Command {
+fn group_limit(limit: u32) -> Command {
     Command::ChangeGroupRules(queue("q"), GroupRuleChange::Limit(Some(limit)))
 }
 
-fn per_queue(limit: u32) -> Command {
+fn queue_limit(limit: u32) -> Command {
     Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(limit)))
 }
 
 /// Returns a rig whose only GPU runs job 100, the first of another queue's backlog.
 fn busy_gpu(level: Level, rule: Command) -> Rig {
     let mut rig = rig(4);
-    rig.raise(level);
+    rig.raise_level(level);
     rig.register(Registration { tags: gpu(), ..registration("gpu", 1, 1, Serves::Commands) });
     rig.apply(rule);
     for number in 100..110 {
@@ -45,11 +45,11 @@ fn busy_gpu(level: Level, rule: Command) -> Rig {
 fn urgent_job_gets_both_slots_from_level_8() {
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for (rule, priority) in
-            [(per_group(1), 9), (per_group(2), 9), (per_group(1), 5), (per_queue(1), 9)]
+            [(group_limit(1), 9), (group_limit(2), 9), (group_limit(1), 5), (queue_limit(1), 9)]
         {
             let mut rig = busy_gpu(level, rule);
             rig.submit(gpu_job(1, "a", priority));
-            submit_to(&mut rig, 2, &["a"; 12]);
+            submit_to_groups(&mut rig, 2, &["a"; 12]);
             let mut started = vec![100];
             // The jobs end one at a time, in the order of their starts.
             for oldest in 0..6 {
@@ -63,9 +63,9 @@ fn urgent_job_gets_both_slots_from_level_8() {
 
 #[test]
 fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
-    for rule in [per_group(3), per_queue(3)] {
+    for rule in [group_limit(3), queue_limit(3)] {
         let mut rig = busy_gpu(Level::RESILIENCE, rule);
-        submit_to(&mut rig, 1, &["a"; 4]);
+        submit_to_groups(&mut rig, 1, &["a"; 4]);
         rig.submit(gpu_job(11, "a", 9));
         rig.submit(gpu_job(12, "a", 9));
         assert_eq!(rig.start(), [1, 2]);
@@ -79,9 +79,9 @@ fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
 
 #[test]
 fn reservation_lapses_behind_a_long_attempt() {
-    let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
+    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
     rig.submit(gpu_job(1, "a", 9));
-    submit_to(&mut rig, 2, &["a"]);
+    submit_to_groups(&mut rig, 2, &["a"]);
     for (passed_ms, started) in [(299_000, &[][..]), (1000, &[2])] {
         rig.now += passed_ms;
         rig.apply(Command::Tick);
@@ -91,8 +91,8 @@ fn reservation_lapses_behind_a_long_attempt() {
 
 #[test]
 fn only_the_group_whose_turn_is_next_waits() {
-    let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
-    submit_to(&mut rig, 1, &["a", "b", "c"]);
+    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
+    submit_to_groups(&mut rig, 1, &["a", "b", "c"]);
     for (number, group) in (11..).zip(["a", "b", "c"]) {
         rig.submit(gpu_job(number, group, 9));
     }
@@ -101,8 +101,8 @@ fn only_the_group_whose_turn_is_next_waits() {
 
 #[test]
 fn slot_is_not_reserved_for_a_job_that_could_not_use_it() {
-    let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
-    submit_to(&mut rig, 1, &["a"]);
+    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
+    submit_to_groups(&mut rig, 1, &["a"]);
     rig.submit(gpu_job(2, "a", 8));
     assert_eq!(rig.start(), NONE);
     for change in [

@@ -25,12 +25,12 @@ fn change(rig: &mut Rig, name: &str, change: QueueChange) -> QueueOutcome {
     outcome
 }
 
-fn scheduled(rig: &Rig, proposed: &Proposed) -> Vec<JobId> {
+fn scheduled_jobs(rig: &Rig, proposed: &Proposed) -> Vec<JobId> {
     let pairs = schedule(&rig.machine, &|_, _| true, proposed, 100);
     pairs.into_iter().map(|pair| pair.job).collect()
 }
 
-fn mail(rig: &mut Rig, numbers: std::ops::RangeInclusive<u64>) {
+fn submit_mail(rig: &mut Rig, numbers: std::ops::RangeInclusive<u64>) {
     for number in numbers {
         assert_eq!(rig.submit(payload(number, "mail", b"x")), SubmitOutcome::Created);
     }
@@ -39,30 +39,30 @@ fn mail(rig: &mut Rig, numbers: std::ops::RangeInclusive<u64>) {
 #[test]
 fn paused_queue_accepts_jobs_but_starts_none() {
     let mut rig = rig();
-    mail(&mut rig, 1..=2);
+    submit_mail(&mut rig, 1..=2);
     rig.submit(command(3));
     let outcome = change(&mut rig, "mail", QueueChange::Pause);
     assert_eq!(outcome, QueueOutcome::Changed { pending: 2, running: 0 });
-    mail(&mut rig, 4..=4);
-    assert_eq!(scheduled(&rig, &Proposed::default()), [id(3)], "others go on");
+    submit_mail(&mut rig, 4..=4);
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [id(3)], "others go on");
     assert_eq!(rig.assign(vec![pair(1, "m", 1)]), 0, "chosen before the pause");
     let since = rig.machine.rules(&queue("mail")).unwrap().paused_ms;
     rig.now += 5;
     change(&mut rig, "mail", QueueChange::Pause);
     assert_eq!(rig.machine.rules(&queue("mail")).unwrap().paused_ms, since, "the first one counts");
     change(&mut rig, "mail", QueueChange::Resume);
-    assert_eq!(scheduled(&rig, &Proposed::default()), [1, 2, 3, 4].map(id));
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [1, 2, 3, 4].map(id));
     assert!(rig.machine.rules(&queue("mail")).is_none());
 }
 
 #[test]
 fn draining_queue_refuses_new_jobs_and_does_the_others() {
     let mut rig = rig();
-    mail(&mut rig, 1..=1);
+    submit_mail(&mut rig, 1..=1);
     change(&mut rig, "mail", QueueChange::Drain);
     assert_eq!(rig.submit(payload(2, "mail", b"x")), SubmitOutcome::Draining);
     assert_eq!(rig.submit(payload(1, "mail", b"x")), SubmitOutcome::Known);
-    assert_eq!(scheduled(&rig, &Proposed::default()), [id(1)]);
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [id(1)]);
     change(&mut rig, "mail", QueueChange::Resume);
     assert_eq!(rig.submit(payload(2, "mail", b"x")), SubmitOutcome::Created);
 }
@@ -70,32 +70,32 @@ fn draining_queue_refuses_new_jobs_and_does_the_others() {
 #[test]
 fn limit_holds_for_all_that_runs_and_is_proposed() {
     let mut rig = rig();
-    mail(&mut rig, 1..=5);
+    submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Limit(Some(2)));
     let mut proposed = Proposed::default();
-    assert_eq!(scheduled(&rig, &proposed), [1, 2].map(id));
+    assert_eq!(scheduled_jobs(&rig, &proposed), [1, 2].map(id));
     let first = schedule(&rig.machine, &|_, _| true, &proposed, 1);
     proposed.add(&first, &rig.machine);
-    assert_eq!(scheduled(&rig, &proposed), [id(2)]);
+    assert_eq!(scheduled_jobs(&rig, &proposed), [id(2)]);
     proposed.remove(&first);
     assert!(proposed.is_empty());
     assert_eq!(rig.assign((1..=5).map(|number| pair(number, "m", 1)).collect()), 2);
-    assert!(scheduled(&rig, &Proposed::default()).is_empty());
+    assert!(scheduled_jobs(&rig, &Proposed::default()).is_empty());
     let fence = rig.machine.job(id(1)).unwrap().fence().unwrap();
     rig.report(update(1, fence, true));
-    assert_eq!(scheduled(&rig, &Proposed::default()), [id(3)]);
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [id(3)]);
     change(&mut rig, "mail", QueueChange::Limit(Some(4)));
-    assert_eq!(scheduled(&rig, &Proposed::default()), [3, 4, 5].map(id));
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [3, 4, 5].map(id));
     change(&mut rig, "mail", QueueChange::Limit(Some(1)));
-    assert!(scheduled(&rig, &Proposed::default()).is_empty());
+    assert!(scheduled_jobs(&rig, &Proposed::default()).is_empty());
     change(&mut rig, "mail", QueueChange::Limit(None));
-    assert_eq!(scheduled(&rig, &Proposed::default()), [3, 4, 5].map(id));
+    assert_eq!(scheduled_jobs(&rig, &Proposed::default()), [3, 4, 5].map(id));
 }
 
 #[test]
 fn rate_lets_jobs_begin_evenly() {
     let mut rig = rig();
-    mail(&mut rig, 1..=5);
+    submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Rate(Some(Rate { count: 2, per_ms: 1_000 })));
     let mut begun = Vec::new();
     let start = rig.now;

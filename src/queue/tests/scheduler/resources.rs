@@ -20,7 +20,7 @@ fn pairs(text: &str) -> impl Iterator<Item = (String, &str)> {
     text.split_whitespace().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b))
 }
 
-fn sized(slots: u32, needs: &str) -> Options {
+fn sized_options(slots: u32, needs: &str) -> Options {
     let need = pairs(needs).map(|(name, amount)| (name, parse_amount(amount).unwrap())).collect();
     let setup = Setup { slots: Some(slots).filter(|it| *it > 1), need, ..Setup::default() };
     Options { setup: setup.shared(), ..Options::default() }
@@ -28,7 +28,7 @@ fn sized(slots: u32, needs: &str) -> Options {
 
 /// Creates a rig with workers that each have a name, slots and resources.
 fn with_workers(workers: &[(&str, u32, &str)]) -> Rig {
-    let mut rig = Rig::restoring(Level::RESILIENCE);
+    let mut rig = Rig::with_round_trips(Level::RESILIENCE);
     for (name, slots, resources) in workers {
         register(&mut rig, name, *slots, resources);
     }
@@ -72,12 +72,12 @@ fn finish(rig: &mut Rig, job: u64) {
     report(rig, job, true, Usage::default());
 }
 
-fn note_awaits(rig: &mut Rig, parent: u64, child: u64) {
+fn record_wait(rig: &mut Rig, parent: u64, child: u64) {
     let note = AttemptNote::new(id(parent), rig.fence(parent), Note::Awaits(id(child)));
     rig.apply(Command::NoteAttempt(note));
 }
 
-fn holds(rig: &Rig, job: u64) -> String {
+fn held_resources(rig: &Rig, job: u64) -> String {
     rig.machine.job_usage(rig.job(job)).resources.to_string()
 }
 
@@ -97,29 +97,33 @@ fn why(rig: &Rig, job: u64) -> String {
 fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
     let mut rig = with_workers(&[("a", 8, ""), ("b", 8, "gpu=0,1"), ("c", 16, "gpu=7,")]);
     rig.register_commands("released", 64);
-    let wide = submit(&mut rig, "q", sized(12, ""));
-    let [first, second, third, fourth] = [(); 4].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
+    let wide = submit(&mut rig, "q", sized_options(12, ""));
+    let [first, second, third, fourth] =
+        [(); 4].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
     assert_eq!(rig.start(), [wide, first, second, third]);
     assert_eq!([wide, first, second, third].map(|it| worker_of(&rig, it)), ["c", "b", "b", "c"]);
-    assert_eq!([first, second, third].map(|it| holds(&rig, it)), ["gpu=0", "gpu=1", "gpu=7"]);
+    assert_eq!(
+        [first, second, third].map(|it| held_resources(&rig, it)),
+        ["gpu=0", "gpu=1", "gpu=7"]
+    );
     assert!(why(&rig, fourth).contains("resources_busy: It needs gpu=1"), "{}", why(&rig, fourth));
     finish(&mut rig, second);
-    assert_eq!((rig.start(), holds(&rig, fourth)), (vec![fourth], "gpu=1".into()));
+    assert_eq!((rig.start(), held_resources(&rig, fourth)), (vec![fourth], "gpu=1".into()));
 }
 
 #[test]
 fn shared_devices_are_spread_before_they_are_shared() {
     let mut rig = with_workers(&[("a", 8, "gpu=0,0,1,1")]);
-    let jobs =
-        ["gpu=2", "gpu=1", "gpu=1", "gpu=1"].map(|needs| submit(&mut rig, "q", sized(1, needs)));
+    let jobs = ["gpu=2", "gpu=1", "gpu=1", "gpu=1"]
+        .map(|needs| submit(&mut rig, "q", sized_options(1, needs)));
     assert_eq!(rig.start().len(), 3);
-    assert_eq!(jobs.map(|job| holds(&rig, job)), ["gpu=0,1", "gpu=0", "gpu=1", ""]);
+    assert_eq!(jobs.map(|job| held_resources(&rig, job)), ["gpu=0,1", "gpu=0", "gpu=1", ""]);
 }
 
 #[test]
 fn proposed_and_stale_assignments_cannot_share_a_device() {
     let mut rig = with_workers(&[("a", 8, "gpu=0,")]);
-    let jobs = [(); 2].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
+    let jobs = [(); 2].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
     let [first, second] = jobs.map(|job| pair(job, "a", 1));
     let mut proposed = Proposed::default();
     proposed.add(std::slice::from_ref(&first), &rig.machine);
@@ -131,11 +135,13 @@ fn proposed_and_stale_assignments_cannot_share_a_device() {
 fn stopping_and_detached_attempts_keep_their_devices() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = with_workers(&[("a", 8, "gpu=0,1")]);
-    let cancelled = submit(&mut rig, "q", sized(1, "gpu=1"));
-    let setup =
-        Setup { lease: Some(Lease::Fixed(60_000)), ..(*sized(1, "gpu=1").setup.unwrap()).clone() };
+    let cancelled = submit(&mut rig, "q", sized_options(1, "gpu=1"));
+    let setup = Setup {
+        lease: Some(Lease::Fixed(60_000)),
+        ..(*sized_options(1, "gpu=1").setup.unwrap()).clone()
+    };
     let leased = submit(&mut rig, "q", Options { setup: setup.shared(), ..Options::default() });
-    let [next, last] = [(); 2].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
+    let [next, last] = [(); 2].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
     assert_eq!(rig.start(), [cancelled, leased]);
     rig.cancel(cancelled);
     assert_eq!(rig.start(), NONE);
@@ -146,7 +152,7 @@ fn stopping_and_detached_attempts_keep_their_devices() {
     register(&mut rig, "a", 8, "gpu=1,");
     assert_eq!(rig.start(), NONE);
     rig.apply(Command::ForgetWorker(worker("a")));
-    assert_eq!((rig.start(), holds(&rig, leased)), (vec![leased], "gpu=1".into()));
+    assert_eq!((rig.start(), held_resources(&rig, leased)), (vec![leased], "gpu=1".into()));
     assert_eq!(rig.status(last), Status::Pending);
 }
 
@@ -157,11 +163,11 @@ fn small_starts_before_large(small_queue: &str, rule: Option<QueueChange>, sizes
         rig = rig.unchecked();
     }
     rule.map(|rule| rig.apply(Command::ChangeQueue(queue("q"), rule)));
-    (0..sizes).for_each(|number| _ = submit(&mut rig, "q", sized(5 + number, "")));
-    (0..8).for_each(|_| _ = submit(&mut rig, small_queue, sized(1, "gpu=1")));
+    (0..sizes).for_each(|number| _ = submit(&mut rig, "q", sized_options(5 + number, "")));
+    (0..8).for_each(|_| _ = submit(&mut rig, small_queue, sized_options(1, "gpu=1")));
     let mut running = std::collections::VecDeque::from(rig.start());
-    let large = submit(&mut rig, "q", sized(1, "gpu=4"));
-    (0..35).for_each(|_| _ = submit(&mut rig, small_queue, sized(1, "gpu=1")));
+    let large = submit(&mut rig, "q", sized_options(1, "gpu=4"));
+    (0..35).for_each(|_| _ = submit(&mut rig, small_queue, sized_options(1, "gpu=1")));
     let mut passed = 0;
     loop {
         finish(&mut rig, running.pop_front().unwrap());
@@ -188,15 +194,15 @@ fn large_job_starts_once_one_worker_has_finished_its_jobs() {
 fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = with_workers(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
-    let first = submit(&mut rig, "q", sized(1, "gpu=1"));
-    submit(&mut rig, "q", sized(1, "gpu=2"));
+    let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
+    submit(&mut rig, "q", sized_options(1, "gpu=2"));
     assert_eq!(rig.start(), [first]);
     for _ in 0..2 {
         let plain = submit(&mut rig, "q", Options::default());
         assert_eq!(rig.start(), [plain]);
         finish(&mut rig, plain);
     }
-    submit(&mut rig, "other", sized(1, "gpu=1"));
+    submit(&mut rig, "other", sized_options(1, "gpu=1"));
     assert_eq!(rig.start(), NONE);
 }
 
@@ -220,7 +226,7 @@ fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
         };
         let own = payloads("q", Options::default());
         let rivals = payloads(rival_queue, Options { group, ..Options::default() });
-        submit(&mut rig, "q", sized(2, ""));
+        submit(&mut rig, "q", sized_options(2, ""));
         submit(&mut rig, "q", Options::default());
         for job in own.into_iter().zip(rivals).flat_map(<[u64; 2]>::from) {
             assert_eq!(rig.start(), [job], "{rival_queue}");
@@ -233,9 +239,9 @@ fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
 fn reservation_leaves_the_rest_to_other_jobs_and_is_explained() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = with_workers(&[("a", 4, "gpu=0,1")]);
-    let first = submit(&mut rig, "q", sized(1, "gpu=1"));
-    let large = submit(&mut rig, "q", sized(2, "gpu=2"));
-    let small = submit(&mut rig, "q", sized(1, "gpu=1"));
+    let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
+    let large = submit(&mut rig, "q", sized_options(2, "gpu=2"));
+    let small = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let [plain, late] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
     assert_eq!(rig.start(), [first, plain]);
     assert!(why(&rig, large).contains("has_reservation: Worker a is reserved for it"));
@@ -260,10 +266,10 @@ fn worker_is_not_reserved_while_its_job_waits_for_another() {
     let mut rig = with_workers(&[("a", 2, "")]);
     let parent = submit(&mut rig, "q", Options::default());
     rig.start();
-    submit(&mut rig, "q", sized(2, ""));
+    submit(&mut rig, "q", sized_options(2, ""));
     let child = submit(&mut rig, "q", Options::default());
     assert_eq!(rig.start(), NONE);
-    note_awaits(&mut rig, parent, child);
+    record_wait(&mut rig, parent, child);
     assert_eq!(rig.start(), [child]);
 }
 
@@ -272,8 +278,8 @@ fn job_that_fits_beside_a_waiting_job_reserves_its_worker() {
     let mut rig = with_workers(&[("a", 4, "")]);
     let [parent, other] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
     rig.start();
-    let child = submit(&mut rig, "q", sized(3, ""));
-    note_awaits(&mut rig, parent, child);
+    let child = submit(&mut rig, "q", sized_options(3, ""));
+    record_wait(&mut rig, parent, child);
     submit(&mut rig, "q", Options::default());
     assert_eq!(rig.start(), NONE);
     finish(&mut rig, other);
@@ -283,11 +289,13 @@ fn job_that_fits_beside_a_waiting_job_reserves_its_worker() {
 #[test]
 fn jobs_that_wait_for_a_device_leave_the_slots_to_a_wide_job() {
     let mut rig = with_workers(&[("a", 5, "gpu=0, mem=8GiB")]);
-    submit(&mut rig, "q", sized(1, "gpu=1"));
+    submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let plain = submit(&mut rig, "q", Options::default());
     rig.start();
-    (1..=4).for_each(|gib| _ = submit(&mut rig, "q", sized(1, &format!("gpu=1 mem={gib}GiB"))));
-    let wide = submit(&mut rig, "q", sized(3, ""));
+    (1..=4).for_each(|gib| {
+        _ = submit(&mut rig, "q", sized_options(1, &format!("gpu=1 mem={gib}GiB")))
+    });
+    let wide = submit(&mut rig, "q", sized_options(3, ""));
     submit(&mut rig, "q", Options::default());
     assert_eq!(rig.start(), NONE);
     finish(&mut rig, plain);
@@ -303,7 +311,7 @@ fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
         (5, "", "5 slots: the largest has 4"),
         (1, "gpu=1 mem=1GiB", "none has all of it"),
     ] {
-        let job = submit(&mut rig, "q", sized(slots, needs));
+        let job = submit(&mut rig, "q", sized_options(slots, needs));
         assert!(why(&rig, job).contains(expected), "{}", why(&rig, job));
     }
     let plain = [(); 6].map(|()| submit(&mut rig, "q", Options::default()));
@@ -313,7 +321,8 @@ fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
 #[test]
 fn jobs_of_other_sizes_make_the_count_ahead_a_lower_bound() {
     let mut rig = with_workers(&[]);
-    let [_, second, _, last] = [2, 2, 3, 2].map(|slots| submit(&mut rig, "q", sized(slots, "")));
+    let [_, second, _, last] =
+        [2, 2, 3, 2].map(|slots| submit(&mut rig, "q", sized_options(slots, "")));
     assert!(why(&rig, second).contains("ahead: 1, higher: 0, is_more: false"));
     assert!(why(&rig, last).contains("ahead: 2, higher: 0, is_more: true"));
 }
@@ -322,7 +331,8 @@ fn jobs_of_other_sizes_make_the_count_ahead_a_lower_bound() {
 fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
     let steps = [10, 10_000].map(|count| {
         let mut rig = with_workers(&[("a", 4, "gpu=0,")]).unchecked();
-        (0..count).for_each(|n| _ = submit(&mut rig, "q", sized(1, ["gpu=1", "gpu=2"][n % 2])));
+        (0..count)
+            .for_each(|n| _ = submit(&mut rig, "q", sized_options(1, ["gpu=1", "gpu=2"][n % 2])));
         assert_eq!(rig.start().len(), 1);
         let plain = submit(&mut rig, "q", Options::default());
         // The first round after a change reads the nodes that have changed.
@@ -339,13 +349,14 @@ fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
 #[test]
 fn different_sizes_of_unfinished_jobs_are_limited_at_level_8() {
     let mut rig = with_workers(&[]).unchecked();
-    let jobs: Vec<_> =
-        (1..=SIZES_MAX).map(|n| submit(&mut rig, "q", sized(1, &format!("x={n}")))).collect();
-    submit(&mut rig, "other", sized(1, "x=1"));
-    let outcome = rig.submit(new_job(next_number(&rig), "q", sized(2, "")));
+    let jobs: Vec<_> = (1..=SIZES_MAX)
+        .map(|n| submit(&mut rig, "q", sized_options(1, &format!("x={n}"))))
+        .collect();
+    submit(&mut rig, "other", sized_options(1, "x=1"));
+    let outcome = rig.submit(new_job(next_number(&rig), "q", sized_options(2, "")));
     assert!(matches!(outcome, SubmitOutcome::Invalid(why) if why.contains("256 different")));
     rig.cancel(jobs[7]);
-    submit(&mut rig, "q", sized(2, ""));
+    submit(&mut rig, "q", sized_options(2, ""));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized};
+use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized_options};
 
 const UNKNOWN: &str = "this worker does not know the task refund";
 const DELAY: NextStep = NextStep::RetryAfter(0);
@@ -31,7 +31,7 @@ fn attempt(fleet: &mut Fleet, job: u64, error: &str, next: NextStep) -> String {
 
 #[test]
 fn a_returned_job_tries_each_worker_once_and_then_any() {
-    for options in [Options::default(), sized(2, &[]), in_group("g", Options::default())] {
+    for options in [Options::default(), sized_options(2, &[]), in_group("g", Options::default())] {
         let mut fleet = with_canary(40, 8);
         let job = fleet.submit("q", options);
         let mut next = || attempt(&mut fleet, job, UNKNOWN, DELAY);
@@ -78,7 +78,7 @@ fn a_failure_after_a_return_is_no_return() {
 fn a_returned_job_goes_back_if_it_fits_nowhere_else() {
     for slots in [1, 2] {
         let mut fleet = with_canary(1, slots);
-        let job = fleet.submit("q", sized(slots, &[]));
+        let job = fleet.submit("q", sized_options(slots, &[]));
         assert_eq!([(); 2].map(|()| attempt(&mut fleet, job, UNKNOWN, DELAY)), ["old0"; 2]);
     }
 }

@@ -19,31 +19,31 @@ use crate::queue::tests::properties::{Op, ops, run};
 use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 
-fn everyone(_: &WorkerId, _: Incarnation) -> bool {
+fn all_alive(_: &WorkerId, _: Incarnation) -> bool {
     true
 }
 
-fn chosen(rig: &Rig, proposed: &Proposed, max: usize) -> Vec<(u64, String)> {
-    summarize(&schedule(&rig.machine, &everyone, proposed, max))
+fn scheduled_pairs(rig: &Rig, proposed: &Proposed, max: usize) -> Vec<(u64, String)> {
+    summarize(&schedule(&rig.machine, &all_alive, proposed, max))
 }
 
 fn summarize(pairs: &[Pair]) -> Vec<(u64, String)> {
     pairs.iter().map(|pair| (number(pair.job), pair.worker.to_string())).collect()
 }
 
-fn words(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
+fn owned_pairs(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
     expected.iter().map(|(number, name)| (*number, (*name).into())).collect()
 }
 
 #[test]
 fn schedule_without_jobs_or_workers_chooses_nothing() {
     let mut rig = Rig::new();
-    assert!(chosen(&rig, &Proposed::default(), 10).is_empty());
+    assert!(scheduled_pairs(&rig, &Proposed::default(), 10).is_empty());
     rig.submit_commands([1]);
-    assert!(chosen(&rig, &Proposed::default(), 10).is_empty());
+    assert!(scheduled_pairs(&rig, &Proposed::default(), 10).is_empty());
     let mut rig = Rig::new();
     rig.register_commands("a", 1);
-    assert!(chosen(&rig, &Proposed::default(), 10).is_empty());
+    assert!(scheduled_pairs(&rig, &Proposed::default(), 10).is_empty());
 }
 
 #[test]
@@ -52,10 +52,10 @@ fn schedule_fills_slots_evenly_and_never_beyond() {
     rig.submit_commands(1..=9);
     rig.register_commands("a", 2);
     rig.register_commands("b", 4);
-    let expected = words(&[(1, "a"), (2, "b"), (3, "b"), (4, "a"), (5, "b"), (6, "b")]);
-    assert_eq!(chosen(&rig, &Proposed::default(), 100), expected);
-    assert_eq!(chosen(&rig, &Proposed::default(), 3), expected[..3]);
-    assert!(chosen(&rig, &Proposed::default(), 0).is_empty());
+    let expected = owned_pairs(&[(1, "a"), (2, "b"), (3, "b"), (4, "a"), (5, "b"), (6, "b")]);
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 100), expected);
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 3), expected[..3]);
+    assert!(scheduled_pairs(&rig, &Proposed::default(), 0).is_empty());
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn schedule_equal_loads_go_to_who_waited_longest() {
     for (number, fence) in fences {
         rig.report(update(number, fence, true));
     }
-    assert_eq!(chosen(&rig, &Proposed::default(), 9), words(&[(3, "c"), (4, "b")]));
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 9), owned_pairs(&[(3, "c"), (4, "b")]));
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn schedule_of_equal_loads_takes_what_is_proposed_for_newer_than_all_applied() {
     rig.report(update(1, fence, true));
     rig.assign_one(2, "a", 1);
     let mut proposed = Proposed::default();
-    let first = schedule(&rig.machine, &everyone, &proposed, 1);
-    assert_eq!(summarize(&first), words(&[(3, "b")]));
+    let first = schedule(&rig.machine, &all_alive, &proposed, 1);
+    assert_eq!(summarize(&first), owned_pairs(&[(3, "b")]));
     proposed.add(&first, &rig.machine);
     // Both workers now have one job, and `a` received its job first.
-    assert_eq!(chosen(&rig, &proposed, 1), words(&[(4, "a")]));
+    assert_eq!(scheduled_pairs(&rig, &proposed, 1), owned_pairs(&[(4, "a")]));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn schedule_remembers_over_a_restart_who_waited_longest() {
     rig.report(update(1, fence, true));
     rig.register(registration("a", 2, 1, Serves::Commands));
     rig.register_commands("b", 1);
-    assert_eq!(chosen(&rig, &Proposed::default(), 1), words(&[(2, "b")]));
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 1), owned_pairs(&[(2, "b")]));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn unassignable_job_blocks_no_others() {
     rig.submit(payload(4, "mail", b""));
     rig.register_commands("a", 4);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("mail"), queue("post")])));
-    assert_eq!(chosen(&rig, &Proposed::default(), 9), words(&[(2, "m"), (3, "a")]));
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 9), owned_pairs(&[(2, "m"), (3, "a")]));
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn schedule_worker_of_several_queues_serves_them_in_commit_order() {
         rig.submit(payload(number, name, b""));
     }
     rig.register(registration("w", 1, 3, Serves::Payloads(vec![queue("a"), queue("z")])));
-    let expected = words(&[(1, "w"), (2, "w"), (3, "w")]);
-    assert_eq!(chosen(&rig, &Proposed::default(), 9), expected);
+    let expected = owned_pairs(&[(1, "w"), (2, "w"), (3, "w")]);
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 9), expected);
 }
 
 #[test]
@@ -135,10 +135,10 @@ fn schedule_job_returned_by_loss_is_first_again() {
     rig.register_commands("b", 1);
     rig.assign_one(1, "a", 1);
     rig.assign_one(2, "b", 1);
-    rig.lose("a", 1);
+    rig.lose_worker("a", 1);
     let fence = rig.machine.job(id(2)).unwrap().fence().unwrap();
     rig.report(update(2, fence, true));
-    assert_eq!(chosen(&rig, &Proposed::default(), 9), words(&[(1, "b")]));
+    assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 9), owned_pairs(&[(1, "b")]));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn schedule_passes_over_workers_that_are_not_alive() {
     rig.register_commands("b", 2);
     let alive = |worker: &WorkerId, start: Incarnation| worker.as_str() == "b" && start.0 == 1;
     let pairs = schedule(&rig.machine, &alive, &Proposed::default(), 9);
-    assert_eq!(summarize(&pairs), words(&[(1, "b"), (2, "b")]));
+    assert_eq!(summarize(&pairs), owned_pairs(&[(1, "b"), (2, "b")]));
 }
 
 #[test]
@@ -160,20 +160,23 @@ fn schedule_counts_what_is_proposed() {
     rig.register_commands("b", 2);
     let mut proposed = Proposed::default();
     assert!(proposed.is_empty());
-    let first = schedule(&rig.machine, &everyone, &proposed, 3);
-    assert_eq!(summarize(&first), words(&[(1, "a"), (2, "b"), (3, "a")]));
+    let first = schedule(&rig.machine, &all_alive, &proposed, 3);
+    assert_eq!(summarize(&first), owned_pairs(&[(1, "a"), (2, "b"), (3, "a")]));
     proposed.add(&first, &rig.machine);
     assert_eq!(proposed.len(), 3);
-    let second = schedule(&rig.machine, &everyone, &proposed, 9);
-    assert_eq!(summarize(&second), words(&[(4, "b")]));
+    let second = schedule(&rig.machine, &all_alive, &proposed, 9);
+    assert_eq!(summarize(&second), owned_pairs(&[(4, "b")]));
     proposed.add(&second, &rig.machine);
-    assert!(schedule(&rig.machine, &everyone, &proposed, 9).is_empty());
+    assert!(schedule(&rig.machine, &all_alive, &proposed, 9).is_empty());
     // Apply the first entry, so that its assignments are in the machine.
     assert_eq!(rig.assign(first.clone()), 3);
     proposed.remove(&first);
-    assert!(schedule(&rig.machine, &everyone, &proposed, 9).is_empty());
+    assert!(schedule(&rig.machine, &all_alive, &proposed, 9).is_empty());
     proposed.remove(&second);
-    assert_eq!(summarize(&schedule(&rig.machine, &everyone, &proposed, 9)), words(&[(4, "b")]));
+    assert_eq!(
+        summarize(&schedule(&rig.machine, &all_alive, &proposed, 9)),
+        owned_pairs(&[(4, "b")])
+    );
     proposed.clear();
     assert!(proposed.is_empty());
 }
@@ -186,7 +189,7 @@ fn schedule_of_a_new_start_owes_nothing_to_proposals_for_the_old() {
     let mut proposed = Proposed::default();
     proposed.add(&[pair(1, "a", 1)], &rig.machine);
     rig.register(registration("a", 2, 1, Serves::Commands));
-    let pairs = schedule(&rig.machine, &everyone, &proposed, 9);
+    let pairs = schedule(&rig.machine, &all_alive, &proposed, 9);
     assert_eq!(pairs, [pair(2, "a", 2)]);
 }
 
@@ -196,7 +199,7 @@ fn schedule_never_fills_more_than_one_entry_holds() {
     rig.apply(Command::SubmitJob((1..=5_000).map(command).collect()));
     rig.register_commands("a", 4_096);
     rig.register_commands("b", 4_096);
-    assert_eq!(schedule(&rig.machine, &everyone, &Proposed::default(), usize::MAX).len(), 4_096);
+    assert_eq!(schedule(&rig.machine, &all_alive, &Proposed::default(), usize::MAX).len(), 4_096);
 }
 
 /// A naive scheduler that examines every worker for every job.
@@ -311,5 +314,5 @@ fn oracle_is_tried_on_states_with_choices() {
         Op::Submit(vec![(1, 0), (2, 1)]),
     ];
     run(&mut machine, &ops, &mut |_, _, _| {});
-    assert!(!schedule(&machine, &everyone, &Proposed::default(), 9).is_empty());
+    assert!(!schedule(&machine, &all_alive, &Proposed::default(), 9).is_empty());
 }

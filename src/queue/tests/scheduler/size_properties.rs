@@ -15,10 +15,10 @@ use crate::queue::index::resources::Room;
 use crate::queue::index::workers::{Load, Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{PATIENCE_MS, Proposed, reservations, schedule};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, reservations, schedule};
 use crate::queue::tests::builders::{id, number, queue, tags};
 use crate::queue::tests::rig::restored;
-use crate::queue::tests::scheduler::fleet::{Fleet, Host, in_group, sized};
+use crate::queue::tests::scheduler::fleet::{Fleet, Host, in_group, sized_options};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::{QueueName, Tag};
 
@@ -53,9 +53,9 @@ impl Node<'_> {
 
     fn blocker_age_ms(&self, machine: &Machine, size: &Size) -> u64 {
         let mut room = self.capacity.clone();
-        self.reserved.iter().for_each(|size| room.take(size));
+        self.reserved.iter().for_each(|size| room.subtract(size));
         for job in self.worker.running.values().map(|id| machine.job(*id).unwrap()) {
-            room.take(&job.size());
+            room.subtract(&job.size());
             if !room.fits(size) {
                 return machine.now().since(machine.started_at(job.run.as_ref().unwrap()));
             }
@@ -79,15 +79,15 @@ fn reserve(machine: &Machine, nodes: &mut [Node<'_>], job: &Job) {
     for node in nodes {
         let age_ms = node.blocker_age_ms(machine, &size);
         if age_ms < below_ms {
-            below_ms = if age_ms < PATIENCE_MS { 0 } else { age_ms / 2 };
-            node.room.take(&size);
+            below_ms = if age_ms < BLOCKER_AGE_MS_MIN { 0 } else { age_ms / 2 };
+            node.room.subtract(&size);
             node.reserved.push(size.clone());
         }
     }
 }
 
 /// Examines every worker for every job. Each priority must have only one queue, and no groups.
-fn naive(machine: &Machine) -> Vec<Pair> {
+fn naive_schedule(machine: &Machine) -> Vec<Pair> {
     let live = machine.workers().filter(|it| it.state == WorkerState::Live);
     let mut nodes = Vec::new();
     for worker in live {
@@ -120,7 +120,7 @@ fn naive(machine: &Machine) -> Vec<Pair> {
         if let Some(node) = fitting.min_by_key(rank) {
             let (worker, incarnation) = (node.worker.id.clone(), node.worker.incarnation);
             pairs.push(Pair { job: job.id, worker, incarnation });
-            node.room.take(&size);
+            node.room.subtract(&size);
             (node.used, node.chosen) = (node.used + size.slots(), (pairs.len(), 0));
             continue;
         }
@@ -155,7 +155,7 @@ fn new_job(rng: &mut Rng, has_turns: bool) -> (String, Options) {
     let all = [("gpu", rng.u64(1..6)), ("licence", 1), ("mem", rng.u64(1..1100)), ("typo", 1)];
     let odds = all.into_iter().zip([3, 10, 2, 30]);
     let needs: Vec<_> = odds.filter(|(_, odds)| rng.u8(0..*odds) == 0).map(|it| it.0).collect();
-    let mut options = sized(if rng.u8(0..3) == 0 { rng.u32(1..10) } else { 1 }, &needs);
+    let mut options = sized_options(if rng.u8(0..3) == 0 { rng.u32(1..10) } else { 1 }, &needs);
     let queue = rng.u8(0..3);
     options.tags = tags(if rng.u8(0..6) == 0 { &["fast"] } else { &[] });
     if !has_turns {
@@ -182,10 +182,10 @@ fn run(seed: u64, has_turns: bool, check: fn(&Machine)) {
                 let number = rng.usize(0..workers);
                 register(&mut fleet, rng, number);
             }
-            4 => fleet.rig.pass(rng.u64(0..3 * PATIENCE_MS)),
+            4 => fleet.rig.advance_clock(rng.u64(0..3 * BLOCKER_AGE_MS_MIN)),
             5 => attempts.iter().take(2).for_each(|job| _ = fleet.rig.cancel(*job)),
             6 | 7 => {
-                let need = sized(1, &[("mem", rng.u64(1..50))]).size().needs;
+                let need = sized_options(1, &[("mem", rng.u64(1..50))]).size().needs;
                 let correction = Box::new(Correction { need, ..Correction::default() });
                 fleet.rig.apply(Command::UpdateJobs(vec![id(job)], correction, false));
             }
@@ -214,7 +214,7 @@ fn run(seed: u64, has_turns: bool, check: fn(&Machine)) {
     assert!(started > 0, "seed {seed} starts no job");
 }
 
-fn chosen(machine: &Machine) -> Vec<Pair> {
+fn scheduled_pairs(machine: &Machine) -> Vec<Pair> {
     schedule(machine, &|_, _| true, &Proposed::default(), usize::MAX)
 }
 
@@ -226,7 +226,7 @@ fn sized_jobs_start_as_the_naive_scheduler_chooses() {
             let words = |pairs: Vec<Pair>| -> Vec<_> {
                 pairs.into_iter().map(|it| (number(it.job), it.worker.to_string())).collect()
             };
-            assert_eq!(words(chosen(machine)), words(naive(machine)));
+            assert_eq!(words(scheduled_pairs(machine)), words(naive_schedule(machine)));
         });
     }
 }
@@ -236,9 +236,13 @@ fn only_a_reservation_keeps_a_job_of_any_queue_or_group_from_room_that_it_fits()
     for seed in 0..sample_or_full(2, 12) {
         println!("seed {seed}");
         run(seed, true, |machine| {
-            let pairs = chosen(machine);
+            let pairs = scheduled_pairs(machine);
             if machine.jobs.len() < 200 {
-                assert_eq!(pairs, chosen(&restored(machine)), "a cached skyline is out of date");
+                assert_eq!(
+                    pairs,
+                    scheduled_pairs(&restored(machine)),
+                    "a cached skyline is out of date"
+                );
             }
             if !pairs.is_empty() {
                 return;
@@ -250,10 +254,11 @@ fn only_a_reservation_keeps_a_job_of_any_queue_or_group_from_room_that_it_fits()
             for job in machine.jobs.values().filter(|job| job.status == Status::Pending) {
                 let is_unruled = machine.rules(&job.queue).is_none();
                 let group = machine.group_of(job);
-                let may_start = is_unruled && group.is_none_or(|it| it.considers(&job.lane()));
+                let may_start =
+                    is_unruled && group.is_none_or(|it| it.is_offered_lane(&job.lane()));
                 let fits = free
                     .iter()
-                    .any(|it| machine.serves(it, job) && machine.has_room(it, &job.size()));
+                    .any(|it| machine.accepts_job(it, job) && machine.has_room(it, &job.size()));
                 assert!(
                     !(job.is_ready() && may_start && fits),
                     "job {} is overlooked",

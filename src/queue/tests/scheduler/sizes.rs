@@ -7,28 +7,28 @@ use crate::jobs::job::Status;
 use crate::jobs::lease::{Lease, ProcessId};
 use crate::jobs::options::Options;
 use crate::queue::apply::resources::SIZES_MAX;
-use crate::queue::scheduler::{PATIENCE_MS, Proposed, place_with};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{id, number};
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized};
+use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized_options};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::Level;
 
 fn mem(mib: u64) -> Options {
-    sized(1, &[("mem", mib)])
+    sized_options(1, &[("mem", mib)])
 }
 
 #[test]
 fn exact_amounts_decide_what_fits_in_a_shared_line() {
     for group in ["", "g"] {
-        let mut fleet = Fleet::restoring();
+        let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(8, &[("mem", 1000)]));
         // More sizes than a group has lines on offer.
         fleet.submit_all((1001..1100).rev().map(|mib| ("q".into(), in_group(group, mem(mib)))));
         let jobs = [700, 300, 100].map(|mib| fleet.submit("q", in_group(group, mem(mib))));
         assert_eq!(fleet.start(), jobs[..2]);
-        let (misfit, why) = fleet.rig.machine.first_misfit().unwrap();
+        let (misfit, why) = fleet.rig.machine.first_unschedulable().unwrap();
         assert_eq!((misfit.id, why.contains("the largest has mem=1000MiB")), (id(1), true));
         fleet.finish(jobs[1]);
         assert_eq!(fleet.start(), [jobs[2]]);
@@ -38,10 +38,10 @@ fn exact_amounts_decide_what_fits_in_a_shared_line() {
 #[test]
 fn level_9_lifts_the_limit_on_sizes_and_keeps_the_order_of_waiting_jobs() {
     let mut fleet = Fleet::unchecked();
-    fleet.rig = Rig::at(Level::RESILIENCE).unchecked();
+    fleet.rig = Rig::at_level(Level::RESILIENCE).unchecked();
     let sizes = |from: u64| (from..).take(SIZES_MAX).map(|mib| ("q".into(), mem(mib)));
     fleet.submit_all(sizes(1));
-    fleet.rig.raise(Level::PLACEMENT);
+    fleet.rig.raise_level(Level::PLACEMENT);
     let (lines, bytes) = (fleet.rig.machine.indexes.lines().len(), fleet.rig.machine.bytes());
     let last = fleet.submit_all(sizes(1000));
     assert_eq!(fleet.rig.machine.indexes.lines().len(), lines + 1);
@@ -67,7 +67,7 @@ fn queue_gains_no_turns_from_many_sizes() {
 fn seconds_until_start(fleet: &mut Fleet, large: u64, running: Vec<u64>) -> u64 {
     let mut running = VecDeque::from(running);
     for seconds in 1..100 {
-        fleet.rig.pass(1000);
+        fleet.rig.advance_clock(1000);
         fleet.finish(running.pop_front().unwrap());
         running.extend(fleet.start());
         if fleet.rig.status(large) == Status::Running {
@@ -87,16 +87,19 @@ fn large_job_starts_on_the_worker_that_can_empty() {
             fleet.register(&format!("stuck-{number}"), &host(8, &[("mem", 1000)]));
             fleet.submit("q", mem(10));
             fleet.start();
-            fleet.rig.pass(3_600_000 >> number.min(12));
+            fleet.rig.advance_clock(3_600_000 >> number.min(12));
         }
         fleet.register("w", &host(4, &[("mem", 1000), ("disk", 9)]));
-        let small = || ("q".into(), sized(1, &[("disk", 1), ("mem", 200)]));
+        let small = || ("q".into(), sized_options(1, &[("disk", 1), ("mem", 200)]));
         fleet.submit_all((0..4).map(|_| small()));
         let running = fleet.start();
         let large = fleet.submit("q", mem(1000));
         fleet.submit_all((0..200).map(|_| small()));
         let seconds = seconds_until_start(&mut fleet, large, running);
-        assert!(seconds <= PATIENCE_MS / 1000 + 10, "{seconds} s beside {stuck} endless jobs");
+        assert!(
+            seconds <= BLOCKER_AGE_MS_MIN / 1000 + 10,
+            "{seconds} s beside {stuck} endless jobs"
+        );
         assert_eq!(fleet.worker_of(large), "w");
     }
 }
@@ -114,27 +117,27 @@ fn detached_attempt_does_not_pin_the_reservation() {
     fleet.register("stuck", &stuck);
     assert_eq!(fleet.rig.machine.leases.detached_count(), 1);
     fleet.register("w", &host(4, &[("mem", 1000), ("disk", 9)]));
-    let small = || ("q".into(), sized(1, &[("disk", 1), ("mem", 200)]));
+    let small = || ("q".into(), sized_options(1, &[("disk", 1), ("mem", 200)]));
     fleet.submit_all((0..4).map(|_| small()));
     let running = fleet.start();
     let large = fleet.submit("q", mem(1000));
     fleet.submit_all((0..200).map(|_| small()));
-    assert!(seconds_until_start(&mut fleet, large, running) <= PATIENCE_MS / 1000 + 10);
+    assert!(seconds_until_start(&mut fleet, large, running) <= BLOCKER_AGE_MS_MIN / 1000 + 10);
     assert_eq!(fleet.worker_of(large), "w");
 }
 
 #[test]
 fn second_worker_is_reserved_only_behind_old_attempts() {
-    for (age_ms, is_reserved) in [(PATIENCE_MS - 100, false), (PATIENCE_MS, true)] {
-        let mut fleet = Fleet::restoring();
+    for (age_ms, is_reserved) in [(BLOCKER_AGE_MS_MIN - 100, false), (BLOCKER_AGE_MS_MIN, true)] {
+        let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(4, &[]));
         fleet.submit("q", Options::default());
         fleet.start();
-        fleet.rig.pass(age_ms);
+        fleet.rig.advance_clock(age_ms);
         fleet.register("b", &host(4, &[]));
-        fleet.submit("q", sized(2, &[]));
+        fleet.submit("q", sized_options(2, &[]));
         fleet.start();
-        let large = fleet.submit("q", sized(4, &[]));
+        let large = fleet.submit("q", sized_options(4, &[]));
         fleet.submit("q", Options::default());
         let why = fleet.rig.reason(large, "has_reservation");
         assert_eq!(why.contains("also reserved: b"), is_reserved, "{why}");
@@ -192,8 +195,9 @@ fn steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] {
     let mut fleet = Fleet::unchecked();
     let gpu_host = host(16, &[("gpu", 1), ("mem", 65_536)]);
     (0..workers).for_each(|number| fleet.register(&format!("w{number}"), &gpu_host));
-    fleet
-        .submit_all((0..workers).map(|_| ("gpu".into(), sized(1, &[("gpu", 1), ("mem", 60_000)]))));
+    fleet.submit_all(
+        (0..workers).map(|_| ("gpu".into(), sized_options(1, &[("gpu", 1), ("mem", 60_000)]))),
+    );
     assert_eq!(fleet.start().len() as u64, workers);
     fleet.submit_all((0..jobs).map(job));
     let unrelated = |fleet: &mut Fleet| {
@@ -229,17 +233,17 @@ fn waiting_jobs_cost_nothing_each() {
         6000 + number * 7919 % 10_000
     }
     fn gpu(number: u64) -> Options {
-        sized(1, &[("gpu", 1), ("mem", mib(number))])
+        sized_options(1, &[("gpu", 1), ("mem", mib(number))])
     }
     let backlogs: [(&str, Generator); 8] = [
         ("GPUs", |n| ("gpu".into(), gpu(n))),
         ("memory", |n| ("gpu".into(), mem(mib(n)))),
-        ("all slots", |n| ("gpu".into(), sized(16, &[("mem", mib(n))]))),
+        ("all slots", |n| ("gpu".into(), sized_options(16, &[("mem", mib(n))]))),
         ("descending", |n| ("gpu".into(), mem(60_000 - n))),
         ("too large", |n| ("gpu".into(), mem(70_000 + n))),
         ("queues", |n| (format!("q{}", n / 10), mem(mib(n)))),
         ("groups", |n| ("gpu".into(), in_group(&format!("g{}", n / 10), mem(mib(n))))),
-        ("unknown names", |n| ("gpu".into(), sized(1, &[(&format!("licence_{n}"), 1)]))),
+        ("unknown names", |n| ("gpu".into(), sized_options(1, &[(&format!("licence_{n}"), 1)]))),
     ];
     for (name, job) in backlogs {
         let few = steps(200, 1000, job);
@@ -272,7 +276,7 @@ fn round_is_linear_in_the_lines_that_wait() {
     // Below level 9, each size has its own line.
     let examined = |sizes: u64| {
         let mut fleet = Fleet::unchecked();
-        fleet.rig = Rig::at(Level::RESILIENCE).unchecked();
+        fleet.rig = Rig::at_level(Level::RESILIENCE).unchecked();
         fleet.register("a", &host(1000, &[("mem", 1000)]));
         fleet.submit("q", mem(999));
         fleet.start();
@@ -291,9 +295,9 @@ fn round_is_linear_in_the_lines_that_wait() {
 fn job_that_fits_nowhere_starts_when_a_larger_worker_registers() {
     let mut fleet = Fleet::unchecked();
     fleet.register("a", &host(4, &[("mem", 1000)]));
-    let job = fleet.submit("q", sized(1, &[("licence", 1), ("mem", 2000)]));
+    let job = fleet.submit("q", sized_options(1, &[("licence", 1), ("mem", 2000)]));
     assert_eq!(fleet.start(), NONE);
     fleet.register("a", &host(4, &[("licence", 1), ("mem", 2000)]));
-    assert!(fleet.rig.machine.first_misfit().is_none());
+    assert!(fleet.rig.machine.first_unschedulable().is_none());
     assert_eq!(fleet.start(), [job]);
 }

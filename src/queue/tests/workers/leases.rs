@@ -17,25 +17,25 @@ const MINUTE_MS: u64 = 60_000;
 
 type Fault = fn(&mut Rig);
 
-fn with(lease: Option<Lease>, at_most_once: bool) -> Options {
+fn lease_options(lease: Option<Lease>, at_most_once: bool) -> Options {
     Options {
         setup: Setup { lease, at_most_once, ..Setup::default() }.shared(),
         ..Options::default()
     }
 }
 
-fn leased() -> Options {
-    with(Some(Lease::Fixed(MINUTE_MS)), false)
+fn leased_options() -> Options {
+    lease_options(Some(Lease::Fixed(MINUTE_MS)), false)
 }
 
-fn printed(completed: bool, exit_code: i32) -> Verdict {
+fn verdict_with_output(completed: bool, exit_code: i32) -> Verdict {
     let failed = Verdict::failed("it was stopped".into());
     Verdict { completed, exit_code: Some(exit_code), output: "step 1".into(), ..failed }
 }
 
 /// Starts job 1, job 2 and so on, on incarnation 1 of process 1 or of a released worker.
-fn running(process: Option<u8>, jobs: impl IntoIterator<Item = Options>) -> Rig {
-    let mut rig = Rig::restoring(Level::RESILIENCE);
+fn rig_with_running_jobs(process: Option<u8>, jobs: impl IntoIterator<Item = Options>) -> Rig {
+    let mut rig = Rig::with_round_trips(Level::RESILIENCE);
     register(&mut rig, 1, process, &[]);
     for (number, options) in (1..).zip(jobs) {
         rig.submit(command_with(number, options));
@@ -62,8 +62,8 @@ fn register(rig: &mut Rig, incarnation: u64, process: Option<u8>, kept: &[u64]) 
 }
 
 /// Declares `w` lost, and returns the index of that entry.
-fn lose(rig: &mut Rig) -> Index {
-    rig.lose("w", rig.incarnation("w").0);
+fn lose_worker(rig: &mut Rig) -> Index {
+    rig.lose_worker("w", rig.incarnation("w").0);
     rig.machine.applied_index()
 }
 
@@ -73,13 +73,13 @@ fn is_detached(rig: &Rig, number: u64) -> bool {
 
 #[test]
 fn lost_worker_keeps_only_its_leased_attempts() {
-    let mut rig = running(Some(1), [leased(), Options::default()]);
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options(), Options::default()]);
     let given = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 9);
     let leases: Vec<_> = given.iter().map(|it| it.details().lease_ms).collect();
     assert_eq!(leases, [Some(MINUTE_MS), None]);
-    lose(&mut rig);
+    lose_worker(&mut rig);
     assert_eq!([rig.state(1), rig.state(2)], [(Status::Running, 1), (Status::Pending, 2)]);
-    assert!(rig.try_report(1, printed(true, 0), NextStep::Usual));
+    assert!(rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
     assert_eq!((rig.state(1), rig.machine.lease_of(id(1))), ((Status::Completed, 1), None));
 }
 
@@ -88,13 +88,13 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
     for (level, automatic_ms) in
         [(Level::RESILIENCE, None), (Level::PLACEMENT, Some(5 * MINUTE_MS))]
     {
-        let mut rig = Rig::restoring(level);
+        let mut rig = Rig::with_round_trips(level);
         register(&mut rig, 1, Some(1), &[]);
         let jobs = [
-            (with(Some(Lease::Auto), true), automatic_ms),
-            (with(Some(Lease::Auto), false), None),
-            (with(Some(Lease::SHORTEST), true), None),
-            (with(Some(Lease::Fixed(MINUTE_MS)), true), Some(MINUTE_MS)),
+            (lease_options(Some(Lease::Auto), true), automatic_ms),
+            (lease_options(Some(Lease::Auto), false), None),
+            (lease_options(Some(Lease::SHORTEST), true), None),
+            (lease_options(Some(Lease::Fixed(MINUTE_MS)), true), Some(MINUTE_MS)),
         ];
         for (number, (options, lease_ms)) in (1..).zip(jobs) {
             rig.submit(command_with(number, options));
@@ -110,7 +110,7 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
 
 #[test]
 fn shortest_lease_raises_only_a_shorter_default() {
-    let mut rig = Rig::restoring(Level::ELEMENTS);
+    let mut rig = Rig::with_round_trips(Level::ELEMENTS);
     register(&mut rig, 1, Some(1), &[]);
     let cases = [
         (Lease::Auto, None, Some(MINUTE_MS)),
@@ -134,46 +134,46 @@ fn shortest_lease_raises_only_a_shorter_default() {
 
 #[test]
 fn released_worker_gets_no_long_lease() {
-    let mut rig = running(None, [leased()]);
+    let mut rig = rig_with_running_jobs(None, [leased_options()]);
     let (job, fence) = rig.attempt(1);
     rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     assert_eq!(rig.state(1), (Status::Pending, 2));
 }
 
 #[test]
 fn repeated_registration_declares_the_process_in_place() {
-    let mut rig = running(None, [leased()]);
+    let mut rig = rig_with_running_jobs(None, [leased_options()]);
     let (job, fence) = rig.attempt(1);
     assert_eq!(register(&mut rig, 1, Some(1), &[]), Outcome::ProcessRegistered(vec![]));
     assert!(matches!(register(&mut rig, 1, Some(2), &[]), Outcome::Registered(_)));
     rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     assert_eq!(rig.state(1), (Status::Running, 1));
 }
 
 #[test]
 fn lease_never_shrinks_and_does_not_grow_once_detached() {
-    let mut rig = running(Some(1), [Options::default()]);
+    let mut rig = rig_with_running_jobs(Some(1), [Options::default()]);
     let (job, fence) = rig.attempt(1);
     rig.apply(Command::GrowLeases(vec![(job, fence, 30_000), (job, fence, 10_000)]));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     rig.apply(Command::GrowLeases(vec![(job, fence, 300_000)]));
     assert_eq!(rig.machine.lease_of(job).unwrap().lease_ms, 30_000);
 }
 
 #[test]
 fn only_a_new_cluster_defaults_to_automatic_leases() {
-    assert_eq!(running(None, []).machine.default_lease(), Lease::Auto);
+    assert_eq!(rig_with_running_jobs(None, []).machine.default_lease(), Lease::Auto);
     let mut upgraded = Rig::new();
-    (2..=8).for_each(|level| upgraded.raise(Level(level)));
+    (2..=8).for_each(|level| upgraded.raise_level(Level(level)));
     assert_eq!(upgraded.machine.default_lease(), Lease::Fixed(3000));
 }
 
 #[test]
 fn returning_process_adopts_what_it_kept() {
-    let mut rig = running(Some(1), [leased(), leased()]);
-    let (attempt, index) = (rig.attempt(1), lose(&mut rig));
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options(), leased_options()]);
+    let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![]));
     assert_eq!([rig.state(1), rig.state(2)], [(Status::Running, 1), (Status::Pending, 2)]);
     assert_eq!(rig.machine.worker(&worker("w")).unwrap().running.len(), 1);
@@ -181,24 +181,24 @@ fn returning_process_adopts_what_it_kept() {
 
     // The expiry of the first detachment also ends no later one.
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
     assert_eq!((rig.state(1), rig.attempt(1)), ((Status::Running, 1), attempt));
 }
 
 #[test]
 fn unreported_ordinary_attempt_can_be_kept() {
-    let mut rig = running(Some(1), [Options::default(), Options::default()]);
+    let mut rig = rig_with_running_jobs(Some(1), [Options::default(), Options::default()]);
     register(&mut rig, 2, Some(1), &[1]);
     assert_eq!((rig.state(2), rig.machine.lease_of(id(1))), ((Status::Pending, 1), None));
     assert!(rig.view(2).past[0].error.contains("the lease expired"));
-    assert!(rig.try_report(1, printed(true, 0), NextStep::Usual));
+    assert!(rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
 }
 
 #[test]
 fn expiry_before_the_return_wins() {
-    let mut rig = running(Some(1), [leased()]);
-    let (attempt, index) = (rig.attempt(1), lose(&mut rig));
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
+    let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![attempt]));
     assert_eq!(rig.state(1), (Status::Pending, 2));
@@ -208,7 +208,7 @@ fn expiry_before_the_return_wins() {
 #[test]
 fn reused_name_neither_adopts_nor_requeues() {
     for process in [Some(2), None] {
-        let mut rig = running(Some(1), [leased()]);
+        let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
         register(&mut rig, 2, process, &[1]);
         rig.release("w", 2, &[(1, rig.fence(1))], true);
         assert!(is_detached(&rig, 1) && rig.state(1) == (Status::Running, 1));
@@ -217,11 +217,11 @@ fn reused_name_neither_adopts_nor_requeues() {
 
 #[test]
 fn forget_ends_only_detached_attempts() {
-    let mut rig = running(Some(1), [leased()]);
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let mut forget = |name| rig.apply(Command::ForgetWorker(worker(name)));
     assert_eq!(forget("w"), Outcome::WorkerForgotten(ForgetOutcome::Live));
     assert_eq!(forget("x"), Outcome::WorkerForgotten(ForgetOutcome::NotFound));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     let outcome = rig.apply(Command::ForgetWorker(worker("w")));
     assert_eq!(outcome, Outcome::WorkerForgotten(ForgetOutcome::Ended(1)));
     assert_eq!(rig.state(1), (Status::Pending, 2));
@@ -229,24 +229,25 @@ fn forget_ends_only_detached_attempts() {
 
 #[test]
 fn cancelled_attempt_blocks_its_retry_for_its_lease() {
-    let mut rig = running(Some(1), [leased()]);
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let attempt = rig.attempt(1);
     rig.apply(Command::CancelJob(vec![id(1)]));
-    lose(&mut rig);
+    lose_worker(&mut rig);
     rig.apply(Command::RetryJob(vec![id(1)]));
     rig.apply_after(MINUTE_MS, Command::ExpireAttempts(vec![attempt]));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![attempt]));
     assert_eq!(rig.machine.occupied_slots(rig.machine.worker(&worker("w")).unwrap()), 1);
     assert!(!rig.try_assign(1));
-    rig.try_report(1, printed(false, 143), NextStep::Interrupted);
+    rig.try_report(1, verdict_with_output(false, 143), NextStep::Interrupted);
     assert!(rig.try_assign(1));
 }
 
 #[test]
 fn result_that_was_ready_in_time_survives_the_timeout() {
-    let mut rig = running(Some(1), [Options { timeout_ms: Some(1000), ..leased() }]);
+    let mut rig =
+        rig_with_running_jobs(Some(1), [Options { timeout_ms: Some(1000), ..leased_options() }]);
     let expire = Command::ExpireAttempts(vec![rig.attempt(1)]);
-    lose(&mut rig);
+    lose_worker(&mut rig);
     rig.apply_after(30_000, expire.clone());
     assert_eq!(rig.machine.overdue(rig.machine.now(), 9).count(), 0);
     register(&mut rig, 2, Some(1), &[1]);
@@ -259,36 +260,36 @@ fn result_that_was_ready_in_time_survives_the_timeout() {
 #[test]
 fn at_most_once_job_is_never_requeued() {
     let faults: [Fault; 5] = [
-        |rig| _ = lose(rig),
+        |rig| _ = lose_worker(rig),
         |rig| _ = register(rig, 2, None, &[]),
         |rig| _ = register(rig, 2, None, &[1]),
-        |rig| _ = rig.try_report(1, printed(false, 143), NextStep::Interrupted),
+        |rig| _ = rig.try_report(1, verdict_with_output(false, 143), NextStep::Interrupted),
         |rig| _ = rig.release("w", 1, &[], true),
     ];
     for fault in faults {
-        let mut rig = running(None, [with(None, true)]);
+        let mut rig = rig_with_running_jobs(None, [lease_options(None, true)]);
         fault(&mut rig);
         assert_eq!(rig.state(1), (Status::Failed, 1));
         assert!(rig.view(1).error.unwrap().starts_with("outcome unknown: "));
     }
     for (code, next) in [(EXIT_TRY_LATER, NextStep::Usual), (1, NextStep::RetryAfter(5))] {
-        let mut rig = running(None, [with(None, true)]);
-        assert!(rig.try_report(1, printed(false, code), next));
+        let mut rig = rig_with_running_jobs(None, [lease_options(None, true)]);
+        assert!(rig.try_report(1, verdict_with_output(false, code), next));
         assert_eq!(rig.state(1), (Status::Failed, 1));
     }
 }
 
 #[test]
 fn unstarted_at_most_once_job_is_requeued() {
-    let mut rig = running(Some(1), [with(None, true)]);
+    let mut rig = rig_with_running_jobs(Some(1), [lease_options(None, true)]);
     assert!(rig.try_report(1, Verdict::failed(String::new()), NextStep::Unstarted));
     assert_eq!(rig.state(1), (Status::Pending, 1));
 }
 
 #[test]
 fn restore_fails_at_most_once_jobs_and_respects_leases() {
-    let mut rig = running(Some(1), [with(None, true), leased()]);
-    rig.submit(command_with(3, with(None, true)));
+    let mut rig = rig_with_running_jobs(Some(1), [lease_options(None, true), leased_options()]);
+    rig.submit(command_with(3, lease_options(None, true)));
     let how = Rebase { now: Millis(1 << 40), ..Rebase::default() };
     rig.machine = rig.machine.rebase(how).unwrap().0;
     rig.now = rig.machine.now().0;
@@ -308,26 +309,30 @@ fn late_report_adds_its_output_once() {
             Options::default(),
             Status::Cancelled,
         ),
-        (|rig| _ = lose(rig), with(None, true), Status::Failed),
-        (|rig| _ = lose(rig), Options::default(), Status::Pending),
+        (|rig| _ = lose_worker(rig), lease_options(None, true), Status::Failed),
+        (|rig| _ = lose_worker(rig), Options::default(), Status::Pending),
     ];
     for (end, options, status) in ends {
-        let mut rig = running(None, [options]);
+        let mut rig = rig_with_running_jobs(None, [options]);
         end(&mut rig);
-        assert!(!rig.try_report(1, printed(true, 0), NextStep::Usual));
+        assert!(!rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
         let view = rig.view(1);
         assert_eq!((view.status, &view.output[..]), (status, &b"step 1"[..]));
         let error = view.error.as_ref().unwrap_or_else(|| &view.past[0].error);
         assert!(error.ends_with("reported that the attempt had completed"), "{error}");
-        rig.try_report(1, Verdict { output: "other".into(), ..printed(true, 0) }, NextStep::Usual);
+        rig.try_report(
+            1,
+            Verdict { output: "other".into(), ..verdict_with_output(true, 0) },
+            NextStep::Usual,
+        );
         assert_eq!(rig.view(1), view);
     }
 }
 
 #[test]
 fn interrupted_attempt_keeps_its_number_reason_and_output() {
-    let mut rig = running(Some(1), [leased()]);
-    assert!(rig.try_report(1, printed(false, 143), NextStep::Interrupted));
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
+    assert!(rig.try_report(1, verdict_with_output(false, 143), NextStep::Interrupted));
     let view = rig.view(1);
     assert_eq!((rig.state(1), &view.output[..]), ((Status::Pending, 1), &b"step 1"[..]));
     assert_eq!(
@@ -338,18 +343,18 @@ fn interrupted_attempt_keeps_its_number_reason_and_output() {
 
 #[test]
 fn unclear_death_makes_leased_jobs_suspects_only_when_they_are_lost() {
-    let mut rig = running(Some(1), [leased()]);
+    let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     for incarnation in 2..=3 {
         register(&mut rig, incarnation, Some(1), &[]);
         assert!(rig.try_assign(1));
     }
-    rig.submit(command_with(2, leased()));
+    rig.submit(command_with(2, leased_options()));
     assert!(rig.try_assign(2));
     let state = |rig: &Rig, number| {
         let job = rig.machine.job(id(number)).unwrap();
         (job.status, job.attempt, job.is_suspect())
     };
-    lose(&mut rig);
+    lose_worker(&mut rig);
     assert_eq!(state(&rig, 2), (Status::Running, 1, false));
     register(&mut rig, 4, Some(1), &[]);
     assert_eq!(state(&rig, 1), (Status::Pending, 3, true));

@@ -25,15 +25,15 @@ const PREREQUISITE: u64 = 2;
 const CALLBACK: u64 = 3;
 
 /// The options that only a cron or the cluster sets.
-const NOT_OF_SUBMITS: [&str; 2] = ["cron", "on_failure"];
+const INTERNAL_OPTIONS: [&str; 2] = ["cron", "on_failure"];
 
 fn one_license() -> Resources {
     [("license".to_owned(), "1".parse().unwrap())].into_iter().collect()
 }
 
 /// Submits a job with these options, and returns what its worker decodes.
-fn received(options: Options) -> Attempt {
-    let mut rig = Rig::restoring(Level::NEWEST);
+fn received_attempt(options: Options) -> Attempt {
+    let mut rig = Rig::with_round_trips(Level::NEWEST);
     let mut new = registration("w", 1, 4, Serves::Commands);
     new.tags = tags(&["gpu"]);
     let claim = ProcessClaim {
@@ -51,8 +51,8 @@ fn received(options: Options) -> Attempt {
     if is_callback {
         rig.apply(Command::CloseBatch(id(JOB)));
     }
-    rig.pass(1000);
-    rig.settle();
+    rig.advance_clock(1000);
+    rig.apply_due_work();
     assert_eq!(rig.start(), [JOB]);
     let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 2);
     let Ok(Reply::Reserved(mut jobs)) = Reply::from_frame(&Reply::Reserved(sent).to_frame(0))
@@ -129,19 +129,19 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
 
 #[test]
 fn each_option_alone_reaches_a_worker() {
-    let plain = received(Options::default());
+    let plain = received_attempt(Options::default());
     let names = Options::NONE.rows().map(|(name, ..)| name);
-    for name in names.filter(|name| !NOT_OF_SUBMITS.contains(name)) {
+    for name in names.filter(|name| !INTERNAL_OPTIONS.contains(name)) {
         let (mut options, mut actual) = (Options::default(), plain.clone());
         set_option(name, &mut options, &mut actual);
         assert!(options.rows().any(|(row, is_set, _)| row == name && is_set), "{name}");
-        assert_eq!(received(options), actual, "{name}");
+        assert_eq!(received_attempt(options), actual, "{name}");
     }
 }
 
 #[test]
 fn each_setup_option_alone_reaches_a_worker() {
-    let plain = received(Options::default());
+    let plain = received_attempt(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
         // An array never runs.
         if name.starts_with("array_") {
@@ -153,6 +153,6 @@ fn each_setup_option_alone_reaches_a_worker() {
         let setup = Some(Arc::new(setup));
         actual.setup = setup.clone().filter(|_| !is_for_cluster);
         assert_ne!(actual, plain, "{name}");
-        assert_eq!(received(Options { setup, ..Options::default() }), actual, "{name}");
+        assert_eq!(received_attempt(Options { setup, ..Options::default() }), actual, "{name}");
     }
 }

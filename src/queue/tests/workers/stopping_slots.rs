@@ -12,12 +12,12 @@ use crate::types::Level;
 use crate::wire::message::{Reply, Request};
 
 /// Returns a rig in which job 1 is stopping on the worker `w`.
-fn stopping(slots: u32, level: Level) -> Rig {
+fn rig_with_stopping_job(slots: u32, level: Level) -> Rig {
     let mut rig = rig(slots);
     rig.submit_commands([1]);
     assert_eq!(rig.start(), [1]);
     rig.cancel(1);
-    rig.raise(level);
+    rig.raise_level(level);
     rig.restore();
     rig
 }
@@ -25,7 +25,7 @@ fn stopping(slots: u32, level: Level) -> Rig {
 #[test]
 fn stopping_attempt_counts_towards_the_load_from_level_8() {
     for (level, running, chosen) in [(Level::GROUPS, 0, "w"), (Level::RESILIENCE, 1, "x")] {
-        let mut rig = stopping(2, level);
+        let mut rig = rig_with_stopping_job(2, level);
         rig.register_commands("x", 2);
         rig.submit_commands([2]);
         rig.assign_one(2, "x", 1);
@@ -46,9 +46,9 @@ fn slot_is_free_once_the_attempt_has_ended() {
         |rig| _ = rig.apply(Command::ExpireAttempts(vec![(id(1), rig.fence(1))])),
     ];
     for end in ends {
-        let mut rig = stopping(1, Level::RESILIENCE);
+        let mut rig = rig_with_stopping_job(1, Level::RESILIENCE);
         rig.submit_commands([2]);
-        rig.pass(8_000);
+        rig.advance_clock(8_000);
         assert_eq!(rig.start(), NONE);
         assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
         let reasons = rig.machine.why(id(2)).unwrap().reasons;

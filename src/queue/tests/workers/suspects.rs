@@ -9,13 +9,13 @@ use crate::jobs::queue_rules::QueueChange;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{id, pair, queue, registration, tags, worker};
 use crate::queue::tests::rig::{NONE, Rig};
-use crate::queue::tests::scheduler::groups::{member, set_rule, submit_to, with};
+use crate::queue::tests::scheduler::groups::{member, member_with, set_rule, submit_to_groups};
 use crate::replica::leader::crash_attribution::{deaths_of, spared};
 use crate::types::{Incarnation, Level};
 
 /// Creates a rig with the worker `w`, which has the tag `t`.
 fn rig(level: Level, slots: u32) -> Rig {
-    let mut rig = Rig::at(level);
+    let mut rig = Rig::at_level(level);
     rig.register(Registration {
         tags: tags(&["t"]),
         ..registration("w", 1, slots, Serves::Commands)
@@ -43,7 +43,7 @@ fn crash_twice(rig: &mut Rig, jobs: impl IntoIterator<Item = NewJob>) {
     rig.restore();
 }
 
-fn plain(number: u64) -> NewJob {
+fn plain_job(number: u64) -> NewJob {
     member(number, "q", "")
 }
 
@@ -70,7 +70,7 @@ fn assert_fails_alone(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
 fn job_that_crashes_its_worker_fails_alone() {
     for culprit in [1, 5, 9] {
         let mut rig = rig(Level::RESILIENCE, 10);
-        rig.apply(Command::SubmitJob((1..=9).map(plain).collect()));
+        rig.apply(Command::SubmitJob((1..=9).map(plain_job).collect()));
         assert_eq!(assert_fails_alone(&mut rig, culprit, 9), 3);
     }
 }
@@ -79,12 +79,12 @@ fn job_that_crashes_its_worker_fails_alone() {
 fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
     for earlier_deaths in 1..=2 {
         let mut rig = rig(Level::RESILIENCE, 10);
-        rig.apply(Command::SubmitJob((1..=8).map(plain).collect()));
+        rig.apply(Command::SubmitJob((1..=8).map(plain_job).collect()));
         for _ in 0..earlier_deaths {
             rig.start();
             crash(&mut rig);
         }
-        rig.submit(plain(9));
+        rig.submit(plain_job(9));
         assert_eq!(assert_fails_alone(&mut rig, 9, 9), 6 - earlier_deaths);
     }
 }
@@ -92,7 +92,7 @@ fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
 #[test]
 fn culprit_in_a_backlog_is_excused_only_once() {
     let mut rig = rig(Level::RESILIENCE, 4);
-    rig.apply(Command::SubmitJob((1..=40).map(plain).collect()));
+    rig.apply(Command::SubmitJob((1..=40).map(plain_job).collect()));
     assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
 }
 
@@ -100,17 +100,17 @@ fn culprit_in_a_backlog_is_excused_only_once() {
 fn job_with_two_attempts_outlives_a_culprit() {
     let mut rig = rig(Level::RESILIENCE, 10);
     rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
-    rig.apply(Command::SubmitJob((1..=4).map(plain).collect()));
+    rig.apply(Command::SubmitJob((1..=4).map(plain_job).collect()));
     assert_eq!(assert_fails_alone(&mut rig, 2, 4), 3);
 }
 
 fn prefetching_rig(level: Level, jobs: u64) -> Rig {
-    let mut rig = Rig::at(level);
+    let mut rig = Rig::at_level(level);
     rig.register(Registration {
         tags: tags(&["raftq.prefetch"]),
         ..registration("w", 1, 10, Serves::Commands)
     });
-    rig.apply(Command::SubmitJob((1..=jobs).map(plain).collect()));
+    rig.apply(Command::SubmitJob((1..=jobs).map(plain_job).collect()));
     rig
 }
 
@@ -171,11 +171,11 @@ fn job_whose_start_is_never_reported_fails_in_the_end() {
 #[test]
 fn crash_is_not_an_interruption() {
     let mut rig = rig(Level::RESILIENCE, 10);
-    crash_twice(&mut rig, [plain(1)]);
+    crash_twice(&mut rig, [plain_job(1)]);
     let options = Options { interruptions: Some(0), ..Options::default() };
-    rig.submit(NewJob { options: Some(options.into()), ..plain(2) });
+    rig.submit(NewJob { options: Some(options.into()), ..plain_job(2) });
     assert_eq!(rig.start().len(), 2);
-    rig.pass(60_000);
+    rig.advance_clock(60_000);
     crash(&mut rig);
     assert_fails_alone(&mut rig, 1, 2);
 }
@@ -183,7 +183,7 @@ fn crash_is_not_an_interruption() {
 #[test]
 fn jobs_run_together_again_below_level_8() {
     let mut rig = rig(Level::GROUPS, 4);
-    crash_twice(&mut rig, (1..=3).map(plain));
+    crash_twice(&mut rig, (1..=3).map(plain_job));
     assert_eq!(rig.start(), [1, 2, 3]);
 }
 
@@ -193,7 +193,7 @@ fn other_jobs_pass_a_waiting_suspect() {
         let mut rig = rig(Level::RESILIENCE, 3);
         crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
         assert_eq!(rig.start(), [1]);
-        submit_to(&mut rig, 11, &[group; 5]);
+        submit_to_groups(&mut rig, 11, &[group; 5]);
         assert_eq!(rig.start(), [11, 12]);
         assert!(rig.reason(2, "crash_suspect").contains("w is already running one"));
         rig.finish(11, true);
@@ -216,7 +216,7 @@ fn ordered_group_waits_for_its_suspect() {
 #[test]
 fn each_worker_gets_one_suspect_counting_proposals() {
     let mut rig = rig(Level::RESILIENCE, 4);
-    crash_twice(&mut rig, (1..=4).map(plain));
+    crash_twice(&mut rig, (1..=4).map(plain_job));
     rig.register_commands("x", 4);
     let mut proposed = Proposed::default();
     let round = |proposed: &Proposed, max| schedule(&rig.machine, &|_, _| true, proposed, max);
@@ -231,7 +231,7 @@ fn each_worker_gets_one_suspect_counting_proposals() {
 #[test]
 fn second_suspect_is_not_assigned() {
     let mut rig = rig(Level::RESILIENCE, 4);
-    crash_twice(&mut rig, (1..=3).map(plain));
+    crash_twice(&mut rig, (1..=3).map(plain_job));
     assert_eq!(rig.assign(vec![pair(1, "w", 3), pair(2, "w", 3)]), 1);
     rig.restore();
     assert_eq!(rig.assign(vec![pair(3, "w", 3)]), 0);
@@ -242,9 +242,9 @@ fn second_suspect_is_not_assigned() {
 fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
     let mut rig = rig(Level::RESILIENCE, 6);
     let others = (1..=5).map(|number| member(number, "other", ""));
-    crash_twice(&mut rig, others.chain([plain(6)]));
+    crash_twice(&mut rig, others.chain([plain_job(6)]));
     let mut suspect = rig.start()[0];
-    submit_to(&mut rig, 101, &[""; 40]);
+    submit_to_groups(&mut rig, 101, &[""; 40]);
     let mut ordinary = rig.start();
     let mut order = vec![suspect];
     for _ in 0..2 {
@@ -261,10 +261,13 @@ fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
 fn suspects_are_isolated_in_a_queue_with_many_tags() {
     let mut rig = rig(Level::RESILIENCE, 8);
     let tagged = |number, name: &str| {
-        with(number, "", Options { tags: tags(&[name]), ..Options::default() })
+        member_with(number, "", Options { tags: tags(&[name]), ..Options::default() })
     };
     let unserved = (100..140).map(|number| tagged(number, &format!("host{number}")));
-    crash_twice(&mut rig, unserved.chain([plain(1), tagged(2, "t"), tagged(3, "t"), plain(4)]));
+    crash_twice(
+        &mut rig,
+        unserved.chain([plain_job(1), tagged(2, "t"), tagged(3, "t"), plain_job(4)]),
+    );
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Pause));
     assert_eq!(rig.start(), NONE);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Resume));
@@ -278,7 +281,7 @@ fn suspects_are_isolated_in_a_queue_with_many_tags() {
 #[test]
 fn manual_retry_clears_the_suspicion() {
     let mut rig = rig(Level::RESILIENCE, 4);
-    crash_twice(&mut rig, (1..=2).map(plain));
+    crash_twice(&mut rig, (1..=2).map(plain_job));
     rig.cancel(2);
     rig.apply(Command::RetryJob(vec![id(2)]));
     assert_eq!(rig.start().len(), 2);
@@ -288,12 +291,15 @@ fn manual_retry_clears_the_suspicion() {
 fn timeout_is_not_a_worker_death() {
     let mut rig = rig(Level::RESILIENCE, 4);
     let options = Options { timeout_ms: Some(1), retries: 5, backoff_ms: 0, ..Options::default() };
-    rig.apply(Command::SubmitJob(vec![with(1, "", options.clone()), with(2, "", options)]));
+    rig.apply(Command::SubmitJob(vec![
+        member_with(1, "", options.clone()),
+        member_with(2, "", options),
+    ]));
     for _ in 0..3 {
         assert_eq!(rig.start(), [1, 2]);
         // The first expiry ends the attempts, and the second ends the wait for their stop.
         for _ in 0..2 {
-            rig.pass(60_000);
+            rig.advance_clock(60_000);
             rig.apply(Command::ExpireAttempts([1, 2].map(|it| (id(it), rig.fence(it))).into()));
         }
     }

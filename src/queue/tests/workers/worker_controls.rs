@@ -8,7 +8,7 @@ use crate::queue::tests::builders::{command, id, registration, update, worker};
 use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Fence, Incarnation, Millis};
 
-fn decide(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
+fn set_intake(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
     let Outcome::WorkerChanged(outcome) = rig.apply(Command::ChangeWorker(worker(name), intake))
     else {
         panic!("not the outcome of a decision")
@@ -51,12 +51,12 @@ fn worker_kept_quiet_is_given_nothing_and_keeps_what_it_has() {
     let fence = rig.assign_one(1, "w", 1);
     let pairs = rig.schedule();
     assert_eq!(pairs.len(), 1);
-    assert_eq!(decide(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 1 });
+    assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 1 });
     assert!(rig.schedule().is_empty());
     // The leader chose these pairs before it applied the change.
     assert_eq!(rig.assign(pairs), 0);
     assert_eq!(rig.report(update(1, fence, true)), UpdateOutcome::Applied);
-    assert_eq!(decide(&mut rig, "w", Intake::Open), WorkerOutcome::Changed { running: 0 });
+    assert_eq!(set_intake(&mut rig, "w", Intake::Open), WorkerOutcome::Changed { running: 0 });
     assert_eq!(rig.schedule().len(), 1);
     rig.assign_one(2, "w", 1);
 }
@@ -65,13 +65,13 @@ fn worker_kept_quiet_is_given_nothing_and_keeps_what_it_has() {
 fn quiet_stays_over_restarts_and_a_drain_ends_with_its_process() {
     let mut rig = Rig::new();
     start(&mut rig, 1, None);
-    decide(&mut rig, "w", Intake::Drain);
+    set_intake(&mut rig, "w", Intake::Drain);
     // The same process is still draining after it lost its lease.
     start(&mut rig, 2, Some(1));
     assert_eq!(intake(&rig, "w"), Intake::Drain);
     start(&mut rig, 3, None);
     assert_eq!(intake(&rig, "w"), Intake::Open);
-    decide(&mut rig, "w", Intake::Quiet);
+    set_intake(&mut rig, "w", Intake::Quiet);
     start(&mut rig, 4, None);
     assert_eq!(intake(&rig, "w"), Intake::Quiet);
 }
@@ -79,11 +79,11 @@ fn quiet_stays_over_restarts_and_a_drain_ends_with_its_process() {
 #[test]
 fn worker_that_is_gone_can_be_quiet_but_not_drained() {
     let mut rig = Rig::new();
-    assert_eq!(decide(&mut rig, "w", Intake::Quiet), WorkerOutcome::NotFound);
+    assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::NotFound);
     rig.register_commands("w", 1);
-    rig.lose("w", 1);
-    assert_eq!(decide(&mut rig, "w", Intake::Drain), WorkerOutcome::Gone);
-    assert_eq!(decide(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 0 });
+    rig.lose_worker("w", 1);
+    assert_eq!(set_intake(&mut rig, "w", Intake::Drain), WorkerOutcome::Gone);
+    assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 0 });
     assert_eq!(intake(&rig, "w"), Intake::Quiet);
     assert_eq!(rig.machine.counts().workers_live, 0);
 }
@@ -94,8 +94,8 @@ fn decision_about_a_worker_is_in_the_digest() {
     rig.register_commands("w", 1);
     let mut other = Rig::new();
     other.register_commands("w", 1);
-    decide(&mut rig, "w", Intake::Quiet);
-    decide(&mut other, "w", Intake::Drain);
+    set_intake(&mut rig, "w", Intake::Quiet);
+    set_intake(&mut other, "w", Intake::Drain);
     assert_ne!(rig.machine.digest(), other.machine.digest());
 }
 
@@ -155,12 +155,12 @@ fn progress_with_and_without_a_note_is_in_the_image() {
         rig.submit_commands([1]);
         let fence = rig.assign_one(1, "w", 1);
         report_progress(&mut rig, 1, fence, 40, note);
-        decide(&mut rig, "w", Intake::Quiet);
+        set_intake(&mut rig, "w", Intake::Quiet);
         assert!(restored(&rig.machine) == rig.machine, "{note:?}");
     }
 }
 
-fn later(fence: Fence, code: i32) -> Command {
+fn late_report(fence: Fence, code: i32) -> Command {
     let mut report = update(1, fence, false);
     report.verdict = Verdict { exit_code: Some(code), ..report.verdict };
     Command::UpdateJobStatus(report)
@@ -173,7 +173,7 @@ fn retry_later_exit_code_uses_no_attempt() {
     rig.submit_commands([1]);
     for round in 1..=5 {
         let fence = rig.assign_one(1, "w", round);
-        rig.apply(later(fence, EXIT_TRY_LATER));
+        rig.apply(late_report(fence, EXIT_TRY_LATER));
         let job = rig.machine.job(id(1)).unwrap();
         assert_eq!((job.status, job.attempts_used()), (Status::Pending, 1), "round {round}");
         assert!(job.is_held(), "it waits as any that failed");
@@ -181,7 +181,7 @@ fn retry_later_exit_code_uses_no_attempt() {
         rig.apply(Command::Tick);
         // A repeat of the report changes nothing.
         assert_eq!(
-            rig.apply(later(fence, EXIT_TRY_LATER)),
+            rig.apply(late_report(fence, EXIT_TRY_LATER)),
             Outcome::Updated(vec![UpdateOutcome::Applied])
         );
         // The worker is also lost three times, and each loss uses an attempt.
@@ -189,7 +189,7 @@ fn retry_later_exit_code_uses_no_attempt() {
     }
     let fence = rig.assign_one(1, "w", 6);
     assert_eq!(rig.machine.job(id(1)).unwrap().attempt, 6);
-    rig.apply(later(fence, 74));
+    rig.apply(late_report(fence, 74));
     assert_eq!(rig.status(1), Status::Failed, "another code has failed");
     rig.apply(Command::RetryJob(vec![id(1)]));
     assert_eq!(rig.machine.job(id(1)).unwrap().attempts_used(), 1);
@@ -204,7 +204,7 @@ fn retry_later_backs_off_and_is_bounded() {
     let mut pauses = Vec::new();
     for _ in 0..RETRIES_MAX {
         let fence = rig.assign_one(1, "w", 1);
-        rig.apply(later(fence, EXIT_TRY_LATER));
+        rig.apply(late_report(fence, EXIT_TRY_LATER));
         let held = rig.machine.job(id(1)).unwrap().held_ms().unwrap().0;
         pauses.push((held - rig.now) / 100);
         rig.now = held;
@@ -216,6 +216,6 @@ fn retry_later_backs_off_and_is_bounded() {
         "{pauses:?}"
     );
     let fence = rig.assign_one(1, "w", 1);
-    rig.apply(later(fence, EXIT_TRY_LATER));
+    rig.apply(late_report(fence, EXIT_TRY_LATER));
     assert_eq!(rig.status(1), Status::Failed);
 }

@@ -120,7 +120,7 @@ struct Search<'a, M: Model> {
     steps_max: u64,
     list: List,
     /// Unplaced operations with a known outcome.
-    left: usize,
+    unplaced: usize,
     /// Unplaced operations with a known outcome and a rank.
     ranked: BTreeSet<(u64, usize)>,
     placed: Vec<Placed<M::State>>,
@@ -142,7 +142,7 @@ impl<'a, M: Model> Search<'a, M> {
             history,
             steps_max,
             list: List::new(history),
-            left: history.iter().filter(|operation| operation.returned.is_some()).count(),
+            unplaced: history.iter().filter(|operation| operation.returned.is_some()).count(),
             placed: Vec::new(),
             state: model.initial(),
             set: 0,
@@ -163,7 +163,7 @@ impl<'a, M: Model> Search<'a, M> {
     fn run(mut self) -> Verdict {
         let mut next = Vec::new();
         let mut cursor = self.list.first();
-        while self.left > 0 {
+        while self.unplaced > 0 {
             if self.steps >= self.steps_max {
                 return Verdict::Undecided { steps: self.steps };
             }
@@ -180,7 +180,7 @@ impl<'a, M: Model> Search<'a, M> {
                 }
                 // The search could not place this operation before its return event.
                 None => {
-                    self.note_stuck(cursor);
+                    self.record_dead_end(cursor);
                     match self.backtrack() {
                         Some(cursor) => cursor,
                         None => return Verdict::Illegal(self.best.expect("it was noted")),
@@ -215,7 +215,7 @@ impl<'a, M: Model> Search<'a, M> {
             if let Some(rank) = rank {
                 self.ranked.remove(&rank);
             }
-            self.left -= usize::from(is_known);
+            self.unplaced -= usize::from(is_known);
             return true;
         }
         false
@@ -229,7 +229,7 @@ impl<'a, M: Model> Search<'a, M> {
             let is_known = self.is_known(op);
             self.list.unlift(op, is_known);
             self.ranked.extend(self.rank(op));
-            self.left += usize::from(is_known);
+            self.unplaced += usize::from(is_known);
             self.set ^= self.key(op);
             self.state = before;
             if is_settled {
@@ -251,7 +251,7 @@ impl<'a, M: Model> Search<'a, M> {
         self.keys.get(op).copied().unwrap_or_default()
     }
 
-    fn note_stuck(&mut self, at: usize) {
+    fn record_dead_end(&mut self, at: usize) {
         if self.best.as_ref().is_some_and(|best| best.placed.len() >= self.placed.len()) {
             return;
         }
@@ -318,25 +318,25 @@ impl List {
     /// Unlinks an operation's invocation event, and its return event if the outcome is known. The
     /// removed events keep their own links.
     fn lift(&mut self, op: usize, is_known: bool) {
-        self.take_out(op);
+        self.unlink(op);
         if is_known {
-            self.take_out(self.count + op);
+            self.unlink(self.count + op);
         }
     }
 
     /// Reverses the last `lift`.
     fn unlift(&mut self, op: usize, is_known: bool) {
         if is_known {
-            self.put_back(self.count + op);
+            self.relink(self.count + op);
         }
-        self.put_back(op);
+        self.relink(op);
     }
 
-    fn take_out(&mut self, event: usize) {
+    fn unlink(&mut self, event: usize) {
         self.link(self.before(event), self.after(event));
     }
 
-    fn put_back(&mut self, event: usize) {
+    fn relink(&mut self, event: usize) {
         let (before, after) = (self.before(event), self.after(event));
         self.link(before, event);
         self.link(event, after);

@@ -33,7 +33,7 @@ impl Model for Register {
     }
 }
 
-fn of(op: Op, invoked: u64, returned: Option<u64>) -> Operation<Op> {
+fn new_operation(op: Op, invoked: u64, returned: Option<u64>) -> Operation<Op> {
     Operation { op, invoked, returned }
 }
 
@@ -78,7 +78,7 @@ fn search_agrees_with_trying_every_order() {
                 };
                 let invoked = rng.u64(0..20);
                 let returned = (rng.u32(0..6) > 0).then(|| invoked + rng.u64(0..8));
-                of(op, invoked, returned)
+                new_operation(op, invoked, returned)
             })
             .collect();
         let expected = brute_force(&history, &mut vec![false; count], 0);
@@ -92,9 +92,9 @@ fn search_agrees_with_trying_every_order() {
 #[test]
 fn stale_read_is_illegal_and_says_what_could_not_follow() {
     let history = [
-        of(Op::Write(1), 0, Some(10)),
-        of(Op::Write(2), 20, Some(30)),
-        of(Op::Read(1), 40, Some(50)),
+        new_operation(Op::Write(1), 0, Some(10)),
+        new_operation(Op::Write(2), 20, Some(30)),
+        new_operation(Op::Read(1), 40, Some(50)),
     ];
     let Verdict::Illegal(illegal) = check(&Register, &history, STEPS_MAX) else { panic!() };
     assert_eq!(
@@ -107,18 +107,23 @@ fn stale_read_is_illegal_and_says_what_could_not_follow() {
 
 #[test]
 fn unknown_write_explains_a_read_at_any_later_time_and_needs_not_happen() {
-    let write = of(Op::Write(2), 0, None);
-    let late = [write.clone(), of(Op::Read(0), 10, Some(20)), of(Op::Read(2), 30, Some(40))];
+    let write = new_operation(Op::Write(2), 0, None);
+    let late = [
+        write.clone(),
+        new_operation(Op::Read(0), 10, Some(20)),
+        new_operation(Op::Read(2), 30, Some(40)),
+    ];
     assert!(matches!(check(&Register, &late, STEPS_MAX), Verdict::Legal { .. }));
-    let never = [write.clone(), of(Op::Read(0), 10, Some(20))];
+    let never = [write.clone(), new_operation(Op::Read(0), 10, Some(20))];
     assert!(matches!(check(&Register, &never, STEPS_MAX), Verdict::Legal { .. }));
-    let back = [write, of(Op::Read(2), 10, Some(20)), of(Op::Read(0), 30, Some(40))];
+    let back =
+        [write, new_operation(Op::Read(2), 10, Some(20)), new_operation(Op::Read(0), 30, Some(40))];
     assert!(matches!(check(&Register, &back, STEPS_MAX), Verdict::Illegal(_)));
 }
 
 #[test]
 fn exhausted_search_does_not_pass() {
-    let history: Vec<_> = (0..9).map(|n| of(Op::Write(n), 0, Some(100))).collect();
+    let history: Vec<_> = (0..9).map(|n| new_operation(Op::Write(n), 0, Some(100))).collect();
     assert!(matches!(check(&Register, &history, 100), Verdict::Legal { .. }));
     assert_eq!(check(&Register, &history, 5), Verdict::Undecided { steps: 5 });
 }

@@ -12,7 +12,7 @@ use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
+use crate::wire::output::relay::{Found, OutputAnswer, OutputRead, RESPONSE_BYTES_MAX};
 
 /// The longest poll that this node sends to the leader, so that it soon notices a new leader.
 const POLL_MS_MAX: u64 = 3000;
@@ -67,7 +67,7 @@ pub(in crate::web::api) async fn await_reads(
             let OutputRead { ticket, job, fence, from, wait_ms, full } = read;
             if full {
                 // An HTTP worker keeps no output files.
-                send(&call, worker.clone(), read.answer(Found::Nothing)).await?;
+                send(&call, worker.clone(), read.empty_response(Found::Nothing)).await?;
                 continue;
             }
             let [fence, from, wait_ms] = [fence.0, from, wait_ms].map(Number);
@@ -123,8 +123,9 @@ pub(in crate::web::api) async fn answer(
         (None, false) => Found::Nothing,
     };
     let bytes = decoded(&log_base64.unwrap_or_default()).map_err(Refusal::invalid)?;
-    if bytes.len() > ANSWER_BYTES_MAX {
-        let text = format!("the piece has {} bytes; the limit is {ANSWER_BYTES_MAX}", bytes.len());
+    if bytes.len() > RESPONSE_BYTES_MAX {
+        let text =
+            format!("the piece has {} bytes; the limit is {RESPONSE_BYTES_MAX}", bytes.len());
         return Err(Refusal::invalid(text));
     }
     let from = from.map_or(0, |from| from.0);

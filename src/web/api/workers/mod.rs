@@ -45,14 +45,14 @@ use crate::wire::message::{
     BATCH_UPDATES_MAX, Code, HELD_MAX, RESERVE_JOBS_MAX, Refusal, Reply, Request, Withdrawn,
 };
 use crate::wire::reads::Consistency;
-use crate::wire::refusal::cut;
+use crate::wire::refusal::truncate;
 use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// While a worker waits for jobs, the node sends the worker's heartbeats at this interval.
 const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
 /// Maximum attempts to generate a new highest incarnation number.
-const DRAWS_MAX: u32 = 4;
+const INCARNATION_TRIES_MAX: u32 = 4;
 
 /// The jobs that a worker accepts.
 #[derive(Deserialize, JsonSchema)]
@@ -62,7 +62,7 @@ pub(super) struct RegisterBody {
     #[schemars(with = "Vec<QueueName>", length(min = 1, max = WORKER_QUEUES_MAX))]
     queues: Vec<String>,
     /// Maximum number of concurrent jobs. The default is 1.
-    #[serde(default = "one")]
+    #[serde(default = "default_one")]
     #[schemars(range(min = 1, max = WORKER_SLOTS_MAX))]
     slots: u32,
     #[serde(default)]
@@ -88,7 +88,7 @@ pub(super) struct RegisterBody {
     resources: Resources,
 }
 
-fn process_of(
+fn parse_process(
     secret: Option<&str>,
     kept: &[HeldBody],
     resources: Resources,
@@ -98,7 +98,7 @@ fn process_of(
         return Err(Refusal::invalid(text));
     }
     let kept = kept.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
-    if let Some(fault) = resources.fault() {
+    if let Some(fault) = resources.validation_error() {
         return Err(Refusal::invalid(format!("resources: {fault}")));
     }
     match secret.map(str::parse) {
@@ -112,7 +112,7 @@ fn process_of(
     }
 }
 
-fn one() -> u32 {
+fn default_one() -> u32 {
     1
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
         kept,
         resources,
     } = body;
-    let process = process_of(process.as_deref(), &kept, resources)?;
+    let process = parse_process(process.as_deref(), &kept, resources)?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -169,7 +169,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
     }
     let drawn = || Incarnation::first(clock::wall(), fastrand::u64(..));
     let mut incarnation = chosen.map_or_else(drawn, |number| Incarnation(number.0));
-    for _ in 0..DRAWS_MAX {
+    for _ in 0..INCARNATION_TRIES_MAX {
         let registration = Registration {
             worker: worker.clone(),
             incarnation,
@@ -337,9 +337,11 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
     }
     let after = Fence(after.map_or(0, |after| after.0));
     loop {
-        let (intake, ..) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
+        let (intake, ..) =
+            send_heartbeat(&call, &worker, incarnation, draining, Vec::new()).await?;
         let step_ms = left_ms.min(HEARTBEAT_INTERVAL_MS);
-        let jobs = assignments(&call, worker.clone(), incarnation, after, max, step_ms).await?;
+        let jobs =
+            wait_for_assignments(&call, worker.clone(), incarnation, after, max, step_ms).await?;
         left_ms -= step_ms;
         let is_over = left_ms == 0 || intake == Intake::Drain;
         if !jobs.is_empty() || is_over {
@@ -350,7 +352,7 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
 }
 
 /// Waits up to `wait_ms` until this node knows of attempts whose fences are above `after`.
-async fn assignments(
+async fn wait_for_assignments(
     call: &Call,
     worker: WorkerId,
     incarnation: Incarnation,
@@ -368,7 +370,7 @@ async fn assignments(
 }
 
 /// Sends a heartbeat, and returns the worker's intake setting, withdrawn jobs and long leases.
-async fn beat(
+async fn send_heartbeat(
     call: &Call,
     worker: &WorkerId,
     incarnation: Incarnation,
@@ -448,7 +450,7 @@ pub(super) async fn heartbeat(
         return Err(Refusal::invalid(text));
     }
     let (intake, withdrawn, leases) =
-        beat(&call, &worker, Incarnation(incarnation.0), draining, held).await?;
+        send_heartbeat(&call, &worker, Incarnation(incarnation.0), draining, held).await?;
     let shape = |it: &AttemptLease| AttemptLeaseShape {
         fence: Number(it.fence.0),
         lease_ms: Number(it.lease_ms),
@@ -508,8 +510,8 @@ impl EndBody {
     fn report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
-        let next = next.and_then(|next| next.counted_if(self.counts));
-        let next = next.and_then(|next| next.or_released(self.interrupted, self.unstarted));
+        let next = next.and_then(|next| next.with_counts_key(self.counts));
+        let next = next.and_then(|next| next.with_release_keys(self.interrupted, self.unstarted));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {
             _ if next.is_release() => Some("its worker stopped it".into()),
@@ -517,7 +519,8 @@ impl EndBody {
             Some(ms) => Some(format!("asked to be retried after {}", format_ms(ms))),
             None => self.is_final.then(|| "failed, and asked not to be retried".into()),
         };
-        let error = self.error.map(|text| cut(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);
+        let error =
+            self.error.map(|text| truncate(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);
         let (job, fence) = HeldBody { id: self.id, fence: self.fence }.pair()?;
         let output = match (self.output, self.output_base64) {
             (Some(_), Some(_)) => return Err(Refusal::invalid("specify only one output field")),
@@ -630,7 +633,7 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
         // fails the worker's next `reserve` request.
         Some(RefillBody { incarnation, after, max, .. }) => {
             let (incarnation, after) = (Incarnation(incarnation.0), Fence(after.0));
-            assignments(&call, worker, incarnation, after, max, wait_ms).await.ok()
+            wait_for_assignments(&call, worker, incarnation, after, max, wait_ms).await.ok()
         }
         None => None,
     };
@@ -658,7 +661,7 @@ async fn apply_job_options(
                 verdict.error = exit_error(code, options.setup.as_deref().unwrap_or(Setup::NONE));
                 verdict.completed = verdict.error.is_none();
             }
-            *verdict = verdict.clone().fitted(options.output_limit());
+            *verdict = verdict.clone().truncated_to(options.output_limit());
         }
         updates
     });

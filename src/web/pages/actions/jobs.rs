@@ -14,7 +14,7 @@ use crate::web::pages::actions::{Confirmation, Outcome, required};
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{Budget, JobFilter, State, failure};
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::display::{jobs, number};
+use crate::web::pages::widgets::display::{format_job_count, number};
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -84,8 +84,8 @@ impl Operation {
         matches!(self, Self::Restart | Self::Cancel | Self::Purge)
     }
 
-    pub(super) fn result(self, count: u64) -> String {
-        let jobs = jobs(count);
+    pub(super) fn result_message(self, count: u64) -> String {
+        let jobs = format_job_count(count);
         match self {
             Self::RunNow => format!("Delay skipped for {jobs}."),
             Self::Retry => format!("{jobs} requeued."),
@@ -96,7 +96,7 @@ impl Operation {
     }
 
     /// States [`Self::applies_to`] for users.
-    pub(super) fn rule(self) -> &'static str {
+    pub(super) fn rule_text(self) -> &'static str {
         match self {
             Self::RunNow => "Only scheduled and retrying jobs can be run now.",
             Self::Retry => "Only failed and cancelled jobs can be retried.",
@@ -142,7 +142,7 @@ impl Operation {
             (scope)
         };
         fields.push(("do", self.action().into()));
-        let (verb, jobs) = (self.label(), jobs(targets.len() as u64));
+        let (verb, jobs) = (self.label(), format_job_count(targets.len() as u64));
         let label =
             if self == Self::RunNow { format!("Run {jobs} now") } else { format!("{verb} {jobs}") };
         Confirmation { label, explanation, is_destructive: self.is_destructive(), fields }
@@ -166,7 +166,7 @@ fn parse_filter(frame: &Frame, query: &str) -> Result<JobFilter, Refusal> {
 }
 
 /// Reads the state that a page showed, so that an action ignores what happened afterwards.
-async fn at_entry<T: Send + 'static>(
+async fn read_at_entry<T: Send + 'static>(
     call: &Call,
     entry: Index,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
@@ -191,14 +191,17 @@ pub(super) async fn confirm_selected(
     form.end()?;
     replica_queries::look(&call.ctx, move |look| {
         let known = ids.iter().filter_map(|id| look.machine.job(*id)).map(|job| &**job);
-        let targets: Vec<&Job> = known.filter(|job| operation.applies_to(State::of(job))).collect();
+        let targets: Vec<&Job> =
+            known.filter(|job| operation.applies_to(State::from_job(job))).collect();
         if targets.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
         }
         let skipped = (ids.len() - targets.len()) as u64;
         let scope = html! {
             @if skipped > 0 {
-                p .notice { (jobs(skipped)) " will be skipped. " (operation.rule()) }
+                p .notice {
+                    (format_job_count(skipped)) " will be skipped. " (operation.rule_text())
+                }
             }
         };
         let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
@@ -215,7 +218,7 @@ async fn confirm_similar(
 ) -> Result<Confirmation, Refusal> {
     let entry = Index(required(form.get("entry")?, "entry")?);
     form.end()?;
-    at_entry(call, entry, move |machine| {
+    read_at_entry(call, entry, move |machine| {
         let targets = similar_failures(machine, like);
         if targets.is_empty() {
             return Err(Refusal::invalid("no matching jobs"));
@@ -241,7 +244,7 @@ pub(crate) fn offer_dependents(
     html! {
         @if count > 0 { p .choices { label {
             input type="checkbox" name=(DEPENDENTS) value="yes" checked;
-            "Also retry the " (jobs(count as u64)) " that failed because of "
+            "Also retry the " (format_job_count(count as u64)) " that failed because of "
             (if targets.len() == 1 { "this job" } else { "these" })
         } } }
     }
@@ -281,22 +284,22 @@ pub(super) async fn confirm_matching(
     let _selected = form.all("id");
     form.end()?;
     let filter = parse_filter(frame, &query)?;
-    at_entry(call, entry, move |machine| {
-        let eligible = |job: &Job| operation.applies_to(State::of(job));
+    read_at_entry(call, entry, move |machine| {
+        let eligible = |job: &Job| operation.applies_to(State::from_job(job));
         let found = filter.select(machine, usize::MAX, Budget::CONFIRMATION, eligible);
         // Changing only some of the jobs could start the others, or change their order.
         if found.is_partial && (found.jobs.is_empty() || operation != Operation::Purge) {
             return Err(Refusal::invalid(SEARCH_TIMED_OUT));
         }
         if found.jobs.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
         }
         let scope = html! {
             p .chips { @for (name, value) in filter.terms.pairs() {
                 span .tag { (name) ": " (value) }
             } }
             (offer_dependents(machine, operation, &found.jobs))
-            p .dim { (operation.rule()) " Jobs that match the filter later are not affected." }
+            p .dim { (operation.rule_text()) " Jobs that match the filter later are not affected." }
             @if found.next.is_some() {
                 p .notice { "More jobs may match. Repeat the action for the rest." }
             }
@@ -328,20 +331,20 @@ async fn targets(
             let filter = parse_filter(frame, &filter)?;
             let limit = count.unwrap_or(usize::MAX);
             let select = move |machine: &Machine| {
-                let eligible = |job: &Job| operation.applies_to(State::of(job));
+                let eligible = |job: &Job| operation.applies_to(State::from_job(job));
                 let found = filter.select(machine, limit, Budget::ACTION, eligible);
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid(SEARCH_TIMED_OUT));
                 }
                 Ok(target_ids(machine, &found.jobs, with_dependents))
             };
-            at_entry(call, entry, select).await??
+            read_at_entry(call, entry, select).await??
         }
         (_, Some(like), Some(entry)) => {
             let select = move |machine: &Machine| {
                 target_ids(machine, &similar_failures(machine, like), with_dependents)
             };
-            at_entry(call, entry, select).await?
+            read_at_entry(call, entry, select).await?
         }
         _ => {
             let mut ids = selected_ids(form)?;
@@ -378,7 +381,7 @@ pub(super) async fn perform(
         Operation::Purge => client.purge(&ids).await?,
     };
     let done = results.iter().filter(|result| result.is_ok()).count();
-    let mut message = operation.result(done as u64);
+    let mut message = operation.result_message(done as u64);
     if done > 0 && matches!(operation, Operation::Retry | Operation::Restart) {
         message = with_stale_results(call, &ids, message).await;
     }
@@ -387,7 +390,7 @@ pub(super) async fn perform(
     match results.into_iter().find_map(Result::err) {
         Some(refusal) if done == 0 => Err(refusal),
         Some(refusal) => {
-            let skipped = jobs((ids.len() - done) as u64);
+            let skipped = format_job_count((ids.len() - done) as u64);
             Ok(Outcome::Partial(format!("{message} {skipped} skipped: {}", refusal.message)))
         }
         None if operation == Operation::Purge && is_own_page => {
@@ -403,7 +406,7 @@ pub(super) async fn with_stale_results(call: &Call, retried: &[JobId], message: 
         0 => message,
         stale => format!(
             "{message} Stale results: {} had completed before an input ran again.",
-            jobs(stale as u64)
+            format_job_count(stale as u64)
         ),
     }
 }
@@ -418,7 +421,7 @@ pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), R
     let outlines = move |machine: &Machine| {
         let jobs = listed.iter().filter_map(|id| machine.job(*id));
         let jobs = jobs.filter(|job| matches!(job.status, Status::Failed | Status::Cancelled));
-        jobs.map(|job| Outline::of(job.view(false))).collect::<Vec<_>>()
+        jobs.map(|job| Outline::from_job(job.view(false))).collect::<Vec<_>>()
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
     let skipped = client.blocked_retries(&jobs).await?;

@@ -19,12 +19,12 @@ pub(crate) use self::jobs::{DEPENDENTS, Operation, offer_dependents};
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
-use crate::format::input_limits::abridged;
+use crate::format::input_limits::abridge;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
 use crate::web::pages::layout::{self, Content, Frame, Warning};
-use crate::web::pages::widgets::display::sentence;
+use crate::web::pages::widgets::display::capitalize;
 use crate::web::pages::widgets::links::job_url;
 use crate::web::query::Query;
 use crate::web::request::Call;
@@ -63,16 +63,20 @@ pub(crate) fn required_right(action: &str) -> Right {
 }
 
 /// Performs a form's action and redirects back. The script gets a short message instead.
-pub(super) async fn answer(mut call: Call) -> Response {
+pub(super) async fn handle_action(mut call: Call) -> Response {
     let frame = Frame::new(&call);
     let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
-    let respond = if is_script { as_text } else { as_page };
+    let respond = if is_script { text_response } else { page_response };
     // Every action needs at least this right.
     if let Err(refusal) = rights::check_role(&call.pass, Right::Submit) {
-        return response::closing(respond(&frame, Err(refusal), &back(&call, None)));
+        return response::with_connection_close(respond(
+            &frame,
+            Err(refusal),
+            &return_path(&call, None),
+        ));
     }
-    let form = call.parse(Query::form).await;
-    let back = back(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
+    let form = call.parse(Query::from_form).await;
+    let back = return_path(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
     let outcome = match form {
         Ok(mut form) => perform(&call, &frame, &mut form, &back).await,
         Err(refusal) => Err(refusal),
@@ -83,13 +87,13 @@ pub(super) async fn answer(mut call: Call) -> Response {
             let message = format!("{}. {advice}", refusal.message.trim_end_matches('.'));
             Refusal { message, ..refusal }
         }
-        false => Refusal { message: abridged(&refusal.message).into_owned(), ..refusal },
+        false => Refusal { message: abridge(&refusal.message).into_owned(), ..refusal },
     });
     respond(&frame, outcome, &back)
 }
 
 /// Responds to the script.
-fn as_text(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn text_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
     let (status, message, link) = match outcome {
         Ok(Outcome::Confirm(confirmation)) => return confirmation.respond(frame, back),
         Ok(Outcome::Done(message)) => (StatusCode::OK, message, None),
@@ -101,7 +105,7 @@ fn as_text(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Resp
         Err(refusal) => (response::status(&refusal), refusal.message, None),
     };
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
-    let mut answer = response::bytes(status, kind, sentence(&message));
+    let mut answer = response::bytes(status, kind, capitalize(&message));
     if let Some(link) = link.and_then(|link| HeaderValue::from_str(&link).ok()) {
         answer.headers_mut().insert("x-raftq-go", link);
     }
@@ -109,7 +113,7 @@ fn as_text(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Resp
 }
 
 /// Responds to a browser that submitted the form itself.
-fn as_page(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn page_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
     match outcome {
         Ok(Outcome::Confirm(confirmation)) => confirmation.respond(frame, back),
         Ok(Outcome::Done(_)) => see_other(back),
@@ -132,7 +136,7 @@ fn as_page(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Resp
 
 /// Returns the page on which the action began, or the overview if that page is on another host.
 /// A confirmation form passes the page on as `carried`.
-fn back(call: &Call, carried: Option<&str>) -> String {
+fn return_path(call: &Call, carried: Option<&str>) -> String {
     let header = |name| call.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let page = carried.or_else(|| header(REFERER)).filter(|page| {
         let rest = page.strip_prefix("http://").or_else(|| page.strip_prefix("https://"));
@@ -183,10 +187,10 @@ async fn perform(
         return action.perform(call, form).await;
     }
     match action.as_str() {
-        "submit" => submit::job(call, form).await,
+        "submit" => submit::submit_job(call, form).await,
         UPDATE | RETRY_CORRECTED => update::perform(call, form, action == RETRY_CORRECTED).await,
-        "add-cron" => submit::cron(call, form, false).await,
-        "edit-cron" => submit::cron(call, form, true).await,
+        "add-cron" => submit::save_cron(call, form, false).await,
+        "edit-cron" => submit::save_cron(call, form, true).await,
         _ => settings::perform(call, form, &action).await,
     }
 }

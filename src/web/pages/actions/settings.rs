@@ -7,9 +7,9 @@ use crate::format::queue_rules;
 use crate::jobs::cron::CronChange;
 use crate::jobs::intake::Intake;
 use crate::jobs::queue_rules::QueueChange;
-use crate::jobs::reason::count;
+use crate::jobs::reason::format_count;
 use crate::types::{CronName, JobId, NodeId, QueueName, WorkerId};
-use crate::web::pages::actions::submit::submitted;
+use crate::web::pages::actions::submit::submitted_outcome;
 use crate::web::pages::actions::{Confirmation, Outcome, required, unknown_action};
 use crate::web::query::Query;
 use crate::web::request::{Call, new_id};
@@ -75,7 +75,7 @@ pub(super) async fn perform(
             let worker: WorkerId = required(form.get("worker")?, "worker")?;
             form.end()?;
             let expired = call.client().forget_worker(worker.clone()).await?;
-            let leases = count(expired, "lease", "leases");
+            let leases = format_count(expired, "lease", "leases");
             Ok(Outcome::Done(format!("Expired {leases} of worker {worker}.")))
         }
         "pause-cron" | "resume-cron" | "remove-cron" | "trigger" => {
@@ -133,7 +133,7 @@ async fn change_group_rules(
         "group-rate" => queue_rules::rate(value),
         _ => Ok(QueueChange::Limit(None)),
     };
-    let change = change.and_then(|change| queue_rules::per_group(change, is_ordered));
+    let change = change.and_then(|change| queue_rules::to_group_rule(change, is_ordered));
     let change = change.map_err(Refusal::invalid)?;
     call.client().change_group_rules(queue.clone(), change).await?;
     Ok(Outcome::Done(format!("Queue {queue} now has {}.", change.in_words())))
@@ -167,6 +167,6 @@ async fn change_cron(call: &Call, form: &mut Query, action: &str) -> Result<Outc
         CronChange::Remove => {
             Outcome::Redirect { message: format!("Cron {cron} deleted."), to: "crons".into() }
         }
-        CronChange::Trigger(id) => submitted(call, id).await,
+        CronChange::Trigger(id) => submitted_outcome(call, id).await,
     })
 }

@@ -21,7 +21,7 @@ use crate::wire::reads::Consistency;
 /// How long a redirect waits for this node to apply the change that the next page shows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn job(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
+pub(super) async fn submit_job(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
     let job = match (form.text("object")?, form.get::<JobId>("like")?) {
         (Some(object), _) => job_fields::parse_object(&object)?,
         (None, None) => job_fields::parse(form, None)?,
@@ -44,7 +44,7 @@ pub(super) async fn job(call: &Call, form: &mut Query) -> Result<Outcome, Refusa
     let result = call.client().submit(job).await?;
     // If the client library had to resend the job, the job exists under its own id.
     if result.id == id {
-        return Ok(submitted(call, id).await);
+        return Ok(submitted_outcome(call, id).await);
     }
     let message = format!(
         "Not submitted: job {} holds the unique key `{}`. Change or remove the key.",
@@ -57,12 +57,16 @@ pub(super) async fn job(call: &Call, form: &mut Query) -> Result<Outcome, Refusa
     })
 }
 
-pub(super) async fn submitted(call: &Call, id: JobId) -> Outcome {
+pub(super) async fn submitted_outcome(call: &Call, id: JobId) -> Outcome {
     redirect(call, "Job submitted.".into(), format!("jobs/{id}")).await
 }
 
 /// Adds a cron, or replaces the cron of the same name if `is_edit` is set.
-pub(super) async fn cron(call: &Call, form: &mut Query, is_edit: bool) -> Result<Outcome, Refusal> {
+pub(super) async fn save_cron(
+    call: &Call,
+    form: &mut Query,
+    is_edit: bool,
+) -> Result<Outcome, Refusal> {
     let name: CronName = required(form.get("cron")?, "cron")?;
     let spec = required(form.text("spec")?, "spec")?;
     let spec = schedule::spec(spec.trim()).map_err(Refusal::invalid)?;

@@ -32,22 +32,22 @@ pub(super) async fn perform(
     let message = if is_retry {
         let dependents =
             if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
-        first_refusal(call.client().retry_corrected(&[id], &correction, mode).await?)?;
+        first_rejection(call.client().retry_corrected(&[id], &correction, mode).await?)?;
         if !dependents.is_empty() {
-            first_refusal(retry(call, &dependents).await?)?;
+            first_rejection(retry(call, &dependents).await?)?;
         }
         with_stale_results(call, &[id], "Job requeued.".into()).await
     } else if correction.is_empty() {
         "Job unchanged.".into()
     } else {
         let (results, arrays) = call.client().update_jobs(&[id], &correction).await?;
-        first_refusal(results)?;
+        first_rejection(results)?;
         arrays.first().map_or_else(|| "Job updated.".into(), ToString::to_string)
     };
     Ok(redirect(call, message, format!("jobs/{id}")).await)
 }
 
-fn first_refusal(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
+fn first_rejection(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
     results.into_iter().collect()
 }
 

@@ -9,7 +9,7 @@ use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::jobs::with_stale_results;
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
-use crate::web::pages::widgets::display::{count, jobs};
+use crate::web::pages::widgets::display::{format_count, format_job_count};
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -46,7 +46,7 @@ impl WorkflowAction {
     }
 
     /// Counts the jobs of a stage that the action changes.
-    fn targets(self, stage: &Stage<'_>) -> u64 {
+    fn target_count(self, stage: &Stage<'_>) -> u64 {
         let statuses = match self {
             Self::Retry => [Status::Failed, Status::Cancelled],
             Self::Cancel => [Status::Pending, Status::Running],
@@ -77,7 +77,7 @@ impl WorkflowAction {
         form.end()?;
         replica_queries::look(&call.ctx, move |look| {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
-            let stages = graph.stages.iter().map(|stage| (stage.name, self.targets(stage)));
+            let stages = graph.stages.iter().map(|stage| (stage.name, self.target_count(stage)));
             self.confirmation(id, &stages.filter(|(_, targets)| *targets > 0).collect::<Vec<_>>())
         })
         .await?
@@ -87,23 +87,23 @@ impl WorkflowAction {
     fn confirmation(self, id: JobId, stages: &[(&str, u64)]) -> Result<Confirmation, Refusal> {
         let operation = self.operation();
         if stages.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
         }
         let explanation = html! {
             p { (self.consequence()) }
             ul .examples {
                 @for (name, targets) in stages.iter().take(STAGES_SHOWN) {
-                    li .line { bdi .task { (name) } " " span .dim { (jobs(*targets)) } }
+                    li .line { bdi .task { (name) } " " span .dim { (format_job_count(*targets)) } }
                 }
                 @if stages.len() > STAGES_SHOWN { li .dim {
                     @let more = (stages.len() - STAGES_SHOWN) as u64;
-                    "and " (count(more, "more stage", "more stages"))
+                    "and " (format_count(more, "more stage", "more stages"))
                 } }
             }
         };
         let total = stages.iter().map(|(_, targets)| targets).sum();
         Ok(Confirmation {
-            label: format!("{} {}", operation.label(), jobs(total)),
+            label: format!("{} {}", operation.label(), format_job_count(total)),
             explanation,
             is_destructive: operation.is_destructive(),
             fields: vec![("id", id.to_string()), ("do", self.name().into())],
@@ -117,7 +117,7 @@ impl WorkflowAction {
             Self::Retry => call.client().retry_workflow(id).await?,
             Self::Cancel => call.client().cancel_workflow(id).await?,
         };
-        let message = self.operation().result(changed);
+        let message = self.operation().result_message(changed);
         Ok(Outcome::Done(match self {
             Self::Retry => with_stale_results(call, &[id], message).await,
             Self::Cancel => message,

@@ -16,7 +16,7 @@ use self::range::Range;
 use crate::jobs::duration::format_ms;
 use crate::replica::rates::{Counts, Series, Step};
 use crate::types::{Millis, QueueName};
-use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::layout::{Frame, PageState};
 use crate::web::pages::widgets::display::number;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -41,7 +41,7 @@ impl Charts {
     /// Renders the charts of one queue or of all. A historical view has no charts.
     pub(crate) fn render(
         &self,
-        seen: &Seen<'_>,
+        seen: &PageState<'_>,
         frame: &Frame,
         queue: Option<&QueueName>,
     ) -> Markup {

@@ -10,7 +10,7 @@ use crate::replica::task_rates::TaskEvents;
 use crate::types::Millis;
 use crate::web::pages::charts::Range;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::widgets::display::{age, number};
+use crate::web::pages::widgets::display::{format_age, number};
 
 /// The height of the data area in pixels.
 const HEIGHT: u64 = 120;
@@ -65,7 +65,7 @@ impl Unit {
     fn format(self, value: u64) -> String {
         match self {
             Self::Jobs => number(value),
-            Self::Milliseconds => age(value),
+            Self::Milliseconds => format_age(value),
         }
     }
 }
@@ -170,7 +170,7 @@ impl Chart {
             rect .gap[values.is_empty()] x=(bucket as u64 * BUCKET_WIDTH) width=(BUCKET_WIDTH)
                 height=(HEIGHT) {
                 title {
-                    (frame.zone.clock(start)) "\n"
+                    (frame.zone.format_clock(start)) "\n"
                     @if values.is_empty() { "No data" } @else { (values.join("\n")) }
                 }
             }

@@ -11,7 +11,7 @@ use crate::jobs::access::{Pass, Right, Role};
 use crate::queue::calendar::Calendar;
 use crate::types::{Index, Millis, NodeId};
 use crate::web::pages::layout::{Tab, Warning, Zone};
-use crate::web::pages::widgets::display::age;
+use crate::web::pages::widgets::display::format_age;
 use crate::web::request::Call;
 use crate::wire::message::{Code, Refusal};
 
@@ -19,7 +19,7 @@ use crate::wire::message::{Code, Refusal};
 pub(crate) struct Frame {
     pub(crate) tab: Tab,
     /// The relative path to the site's root, which works under any proxy prefix.
-    pub(crate) up: String,
+    pub(crate) root_path: String,
     /// The log index of a historical view.
     pub(crate) at: Option<Index>,
     /// The applied index, or 0 on a page that did not read the state.
@@ -35,7 +35,7 @@ pub(crate) struct Frame {
     /// The host and port that the browser requested.
     pub(crate) host: String,
     /// The earliest index that can be shown.
-    pub(super) past_from: Index,
+    pub(super) earliest_index: Index,
     /// The query string, without the parameters that select a moment.
     pub(super) query: String,
     pub(super) failed: u64,
@@ -53,17 +53,17 @@ impl Frame {
         let theme = cookie(&call.headers, "raftq-theme");
         Self {
             tab: Tab::None,
-            up: "../".repeat(call.path.matches('/').count().saturating_sub(1)),
+            root_path: "../".repeat(call.path.matches('/').count().saturating_sub(1)),
             at: None,
             applied: Index(0),
             now: clock::wall(),
             calendar: Calendar::default(),
-            zone: Zone::of(&call.headers),
-            warning: Warning::of(&call.ctx),
+            zone: Zone::from_headers(&call.headers),
+            warning: Warning::current(&call.ctx),
             nodes: call.ctx.nodes(),
             scheme: if call.ctx.shared.tls.is_some() { "https" } else { "http" },
             host: host.unwrap_or(&call.ctx.config.listen).to_owned(),
-            past_from: Index(0),
+            earliest_index: Index(0),
             query: call.uri_query.split('&').filter(is_kept).collect::<Vec<_>>().join("&"),
             failed: 0,
             theme: ["light", "dark"].into_iter().find(|name| Some(*name) == theme),
@@ -99,9 +99,9 @@ impl Frame {
     /// Returns a link to another page at the same log index.
     pub(crate) fn link(&self, to: &str) -> String {
         let to = to.trim_end_matches('?');
-        let Some(at) = self.at else { return format!("{}{to}", self.up) };
+        let Some(at) = self.at else { return format!("{}{to}", self.root_path) };
         let sign = if to.contains('?') { '&' } else { '?' };
-        format!("{}{to}{sign}at={at}", self.up)
+        format!("{}{to}{sign}at={at}", self.root_path)
     }
 
     /// Returns a link to this page at another log index.
@@ -114,27 +114,27 @@ impl Frame {
     }
 
     /// Renders a relative time: `5m ago` or `in 20s`.
-    pub(crate) fn ago(&self, at: Millis) -> Markup {
+    pub(crate) fn relative_time(&self, at: Millis) -> Markup {
         let text = match (at.since(self.now), self.now.since(at)) {
             (0, 0..1000) => "just now".into(),
-            (0, past) => format!("{} ago", age(past)),
-            (ahead, _) => format!("in {}", age(ahead)),
+            (0, past) => format!("{} ago", format_age(past)),
+            (ahead, _) => format!("in {}", format_age(ahead)),
         };
         self.time(at, &text)
     }
 
     /// Renders a clock time in the viewer's zone.
-    pub(crate) fn clock(&self, at: Millis) -> Markup {
-        self.time(at, &self.zone.clock(at))
+    pub(crate) fn clock_time(&self, at: Millis) -> Markup {
+        self.time(at, &self.zone.format_clock(at))
     }
 
     /// Renders a clock time followed by the relative time.
-    pub(crate) fn when(&self, at: Millis) -> Markup {
-        html! { (self.clock(at)) " " span .dim { "(" (self.ago(at)) ")" } }
+    pub(crate) fn time_with_age(&self, at: Millis) -> Markup {
+        html! { (self.clock_time(at)) " " span .dim { "(" (self.relative_time(at)) ")" } }
     }
 
     fn time(&self, at: Millis, text: &str) -> Markup {
-        html! { time datetime=(moment(at)) title=(self.zone.full(at)) { (text) } }
+        html! { time datetime=(moment(at)) title=(self.zone.format_full(at)) { (text) } }
     }
 }
 

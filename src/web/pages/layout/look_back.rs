@@ -14,7 +14,7 @@ use crate::wire::message::Refusal;
 use crate::wire::reads::Consistency;
 
 /// Returns the applied index and the earliest index that can be shown.
-pub(super) async fn bounds(call: &Call) -> Result<(Index, Index), Refusal> {
+pub(super) async fn index_bounds(call: &Call) -> Result<(Index, Index), Refusal> {
     replica_queries::look(&call.ctx, |look| (look.machine.applied_index(), look.past_from)).await
 }
 
@@ -24,12 +24,12 @@ pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response
     let time = frame.zone.parse_past(time.trim()).map_err(Refusal::invalid)?;
     let time_at =
         |index| replica_queries::queue(&call.ctx, Consistency::AtIndex(index), Machine::now);
-    let (mut high, mut low) = bounds(call).await?;
+    let (mut high, mut low) = index_bounds(call).await?;
     let earliest = time_at(low).await?;
     if time < earliest {
         return Err(Refusal::not_found(format!(
             "this node's history starts at {}: choose a later time",
-            frame.zone.full(earliest)
+            frame.zone.format_full(earliest)
         )));
     }
     // The log's time never decreases.
@@ -56,12 +56,12 @@ pub(super) fn menu(frame: &Frame) -> Markup {
 
 /// Renders the bar at the top of a historical page.
 pub(super) fn bar(frame: &Frame, at: Index) -> Markup {
-    let (earlier, later) = (at.prev().max(frame.past_from), at.next().min(frame.applied));
+    let (earlier, later) = (at.prev().max(frame.earliest_index), at.next().min(frame.applied));
     html! {
         section #past .past-bar aria-label="Look back" {
             strong {
                 @if frame.now.0 == 0 { "Before the first job" }
-                @else { "As of " (frame.clock(frame.now)) }
+                @else { "As of " (frame.clock_time(frame.now)) }
             }
             (controls(frame))
             span .actions {
@@ -90,7 +90,7 @@ fn controls(frame: &Frame) -> Markup {
         form .inline .slider action="" {
             (query)
             input #slider type="range" name="at" aria-label="Log entry"
-                min=(frame.past_from) max=(frame.applied) value=(shown);
+                min=(frame.earliest_index) max=(frame.applied) value=(shown);
             output { "entry " (number(shown.0)) }
             button .no-script { "Show" }
         }

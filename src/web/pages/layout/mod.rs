@@ -21,14 +21,14 @@ use crate::net::replica_queries;
 use crate::queue::machine::Machine;
 use crate::replica::rates::Rates;
 use crate::types::Index;
-use crate::web::pages::widgets::display::sentence;
+use crate::web::pages::widgets::display::capitalize;
 use crate::web::request::Call;
 use crate::web::response;
 use crate::wire::message::{Code, Refusal};
 use crate::wire::reads::Consistency;
 
 /// The state that a page shows.
-pub(crate) struct Seen<'a> {
+pub(crate) struct PageState<'a> {
     pub(crate) machine: &'a Machine,
     /// `None` in a historical view.
     pub(crate) rates: Option<&'a Rates>,
@@ -56,27 +56,27 @@ impl Content {
 
 /// Renders a page from this node's current state, or from the state at the index in `at`. The
 /// caller must already have consumed the page's other query parameters.
-pub(crate) async fn draw(
+pub(crate) async fn render_page(
     call: Call,
     tab: Tab,
-    render: impl FnOnce(&Seen<'_>, &Frame) -> Result<Content, Refusal> + Send + 'static,
+    render: impl FnOnce(&PageState<'_>, &Frame) -> Result<Content, Refusal> + Send + 'static,
 ) -> Result<Response, Refusal> {
-    draw_boxed(call, tab, Box::new(render)).await
+    render_page_boxed(call, tab, Box::new(render)).await
 }
 
-type Render = Box<dyn FnOnce(&Seen<'_>, &Frame) -> Result<Content, Refusal> + Send>;
+type Render = Box<dyn FnOnce(&PageState<'_>, &Frame) -> Result<Content, Refusal> + Send>;
 
-/// The body of [`draw`], which would otherwise be compiled once for each page.
-async fn draw_boxed(mut call: Call, tab: Tab, render: Render) -> Result<Response, Refusal> {
+/// The body of [`render_page`], which would otherwise be compiled once for each page.
+async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<Response, Refusal> {
     let at = call.query.by("at", values::entry)?.map(Index);
     // The script adds this parameter to bypass proxy caches.
     let _part = call.query.text("part")?;
     call.query.end()?;
     let frame = Frame { tab, at, ..Frame::new(&call) };
-    let finish = move |seen: &Seen<'_>, now, (applied, past_from): (Index, Index)| {
+    let finish = move |seen: &PageState<'_>, now, (applied, earliest_index): (Index, Index)| {
         let failed = seen.machine.counts().failed;
         let calendar = seen.machine.calendar().clone();
-        let frame = Frame { now, calendar, applied, past_from, failed, ..frame };
+        let frame = Frame { now, calendar, applied, earliest_index, failed, ..frame };
         render(seen, &frame).map_or_else(
             // The job or cron may exist at another index, so the page keeps following the log.
             |refusal| {
@@ -88,19 +88,19 @@ async fn draw_boxed(mut call: Call, tab: Tab, render: Render) -> Result<Response
     };
     let Some(at) = at else {
         return replica_queries::look(&call.ctx, move |look| {
-            let seen = Seen { machine: &look.machine, rates: Some(&look.rates) };
+            let seen = PageState { machine: &look.machine, rates: Some(&look.rates) };
             let now = clock::wall().max(look.log_now);
             finish(&seen, now, (look.machine.applied_index(), look.past_from))
         })
         .await;
     };
-    let (applied, past_from) = look_back::bounds(&call).await?;
+    let (applied, earliest_index) = look_back::index_bounds(&call).await?;
     if at > applied {
         let text = format!("log entry {at} does not exist yet: the latest entry is {applied}");
         return Err(Refusal::not_found(text));
     }
     replica_queries::queue(&call.ctx, Consistency::AtIndex(at), move |machine| {
-        finish(&Seen { machine, rates: None }, machine.wall(), (applied, past_from))
+        finish(&PageState { machine, rates: None }, machine.wall(), (applied, earliest_index))
     })
     .await
 }
@@ -129,7 +129,7 @@ fn error(frame: &Frame, refusal: &Refusal, remedy: &Markup) -> Content {
     };
     let body = html! {
         div .title { h1 { (title) } }
-        p #problem .notice .bad { (sentence(&refusal.message)) }
+        p #problem .notice .bad { (capitalize(&refusal.message)) }
         (remedy)
         p { a .button href=(frame.link("./")) { "Go to the overview" } }
     };

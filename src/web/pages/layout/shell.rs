@@ -43,7 +43,7 @@ const TABS: [(Tab, &str, &str, &str); 10] = [
 
 /// Wraps a page's content in the layout.
 pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> Response {
-    let files = format!("{}ui/{}", frame.up, assets::hash());
+    let files = format!("{}ui/{}", frame.root_path, assets::hash());
     let is_updated = content.follows_log && frame.is_live();
     let addresses: Vec<&str> = frame.nodes.iter().map(|(_, address)| address.as_str()).collect();
     let warning = frame.warning.map(|warning| warning.text(&frame.zone));
@@ -59,7 +59,7 @@ pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> R
                 link rel="stylesheet" href={ (files) "/style.css" };
                 script type="module" src={ (files) "/page.js" } {}
             }
-            body .stale[warning.is_some()] data-up=(frame.up) data-live[is_updated]
+            body .stale[warning.is_some()] data-up=(frame.root_path) data-live[is_updated]
                 data-nodes=(addresses.join(" ")) {
                 header {
                     a .skip href="#main" { "Skip to content" }
@@ -77,7 +77,7 @@ pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> R
     };
     let kind = HeaderValue::from_static("text/html; charset=utf-8");
     let mut answer = response::bytes(status, kind, page.into_string());
-    if let Ok(policy) = HeaderValue::from_str(&policy(&frame.nodes)) {
+    if let Ok(policy) = HeaderValue::from_str(&content_security_policy(&frame.nodes)) {
         answer.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
     }
     answer
@@ -86,7 +86,7 @@ pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> R
 fn navigation(frame: &Frame, is_updated: bool) -> Markup {
     html! {
         div .bar {
-            a .brand href={ (frame.up) "./" } { "raftq" }
+            a .brand href={ (frame.root_path) "./" } { "raftq" }
             nav #pages aria-label="Pages" {
                 @for (tab, name, to, key) in TABS {
                     a href=(frame.link(to)) data-key=(key)
@@ -98,7 +98,7 @@ fn navigation(frame: &Frame, is_updated: bool) -> Markup {
                     }
                 }
             }
-            form .search role="search" action={ (frame.up) "jobs" } {
+            form .search role="search" action={ (frame.root_path) "jobs" } {
                 @if let Some(at) = frame.at { input type="hidden" name="at" value=(at); }
                 input #search type="search" name="find" aria-label="Search jobs"
                     placeholder="Search id, text, error" autocomplete="off";
@@ -119,8 +119,8 @@ fn footer(frame: &Frame) -> Markup {
             @if frame.pass.role != Role::Admin {
                 span { "Signed in as " (frame.pass.name) " (" (frame.pass.role.as_str()) ")" }
             }
-            a href={ (frame.up) "api/v1/openapi.json" } { "API" }
-            a href={ (frame.up) "metrics" } { "Metrics" }
+            a href={ (frame.root_path) "api/v1/openapi.json" } { "API" }
+            a href={ (frame.root_path) "metrics" } { "Metrics" }
             button #theme .script .link type="button" { "Switch theme" }
             button #help .script .link type="button" { "Keyboard shortcuts" }
         }
@@ -129,7 +129,7 @@ fn footer(frame: &Frame) -> Markup {
 
 /// Returns the content security policy. Scripts, styles, forms and streams must be same-origin. The
 /// page may also probe the other nodes.
-fn policy(nodes: &[(NodeId, String)]) -> String {
+fn content_security_policy(nodes: &[(NodeId, String)]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
     let known = nodes.iter().filter(|(_, address)| address.chars().all(is_plain));
     let others: String = known.map(|(_, address)| format!(" http://{address}")).collect();

@@ -14,7 +14,7 @@ pub(crate) enum Warning {
 
 impl Warning {
     /// Returns the current warning, without waiting for the Raft thread or another node.
-    pub(crate) fn of(ctx: &Ctx) -> Option<Self> {
+    pub(crate) fn current(ctx: &Ctx) -> Option<Self> {
         let view = ctx.shared.view.load();
         if view.leader.is_some() {
             return (!view.ready).then_some(Self::Behind);
@@ -29,7 +29,7 @@ impl Warning {
         let no_leader = "No leader: jobs are neither accepted nor started.";
         match self {
             Self::NoLeader { since: Some(since) } => {
-                format!("{no_leader} Data as of {}.", zone.clock(since))
+                format!("{no_leader} Data as of {}.", zone.format_clock(since))
             }
             Self::NoLeader { since: None } => format!("{no_leader} Data may be out of date."),
             Self::Behind => {

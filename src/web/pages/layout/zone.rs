@@ -15,7 +15,7 @@ pub(crate) struct Zone(TimeZone);
 
 impl Zone {
     /// Returns the zone that the script has stored in a cookie, or UTC.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let zone = cookie(headers, "raftq-zone").and_then(|name| Zones::built_in().zone(name));
         Self(zone.unwrap_or(TimeZone::UTC))
     }
@@ -36,7 +36,7 @@ impl Zone {
     }
 
     /// Formats a time of day, with as much of the date as differs from today's.
-    pub(crate) fn clock(&self, at: Millis) -> String {
+    pub(crate) fn format_clock(&self, at: Millis) -> String {
         let date = |at| timestamp(at).map(|time| self.0.to_datetime(time).date());
         let pattern = match date(at).zip(date(clock::wall())) {
             Some((date, today)) if date == today => "%H:%M:%S",
@@ -46,7 +46,7 @@ impl Zone {
         self.format(at, pattern)
     }
 
-    pub(crate) fn full(&self, at: Millis) -> String {
+    pub(crate) fn format_full(&self, at: Millis) -> String {
         self.format(at, "%a %Y-%m-%d %H:%M:%S%.3f %Z")
     }
 
@@ -65,7 +65,10 @@ mod tests {
     use super::*;
 
     fn zone(cookies: &str) -> Zone {
-        Zone::of(&HeaderMap::from_iter([(hyper::header::COOKIE, cookies.parse().unwrap())]))
+        Zone::from_headers(&HeaderMap::from_iter([(
+            hyper::header::COOKIE,
+            cookies.parse().unwrap(),
+        )]))
     }
 
     #[test]
@@ -73,7 +76,7 @@ mod tests {
         let new_york = zone("a=b; raftq-zone=America/New_York");
         let at = new_york.parse_past("2020-07-01 14:00").unwrap();
         assert_eq!(times::written(at), "2020-07-01T18:00:00Z");
-        assert_eq!(new_york.full(at), "Wed 2020-07-01 14:00:00.000 EDT");
+        assert_eq!(new_york.format_full(at), "Wed 2020-07-01 14:00:00.000 EDT");
         assert_eq!(zone("raftq-zone=Nowhere").name(), "UTC");
     }
 }

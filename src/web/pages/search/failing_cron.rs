@@ -18,12 +18,12 @@ pub(crate) struct CronFailure<'a> {
 }
 
 impl<'a> CronFailure<'a> {
-    pub(crate) fn of(machine: &'a Machine, cron: &Cron) -> Option<Self> {
+    pub(crate) fn from_cron(machine: &'a Machine, cron: &Cron) -> Option<Self> {
         let job = |id| machine.job(id).map(|job| &**job);
         let Some(last) = cron.lost.last_outcome else {
             // Outcomes are recorded only from level 7 on.
             let job = job(cron.last_job?).filter(|job| job.status == Status::Failed)?;
-            return Some(Self { job: Some(job), finished: failure::finished(job), count: 1 });
+            return Some(Self { job: Some(job), finished: failure::finished_at(job), count: 1 });
         };
         let failing = Self { job: job(last.job), finished: last.finished_ms, count: last.failures };
         (last.status == Status::Failed).then_some(failing)

@@ -35,7 +35,7 @@ pub(crate) struct Group<'a> {
 /// that follows its elements is not a cause of its own.
 pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
     let mut groups: BTreeMap<(&QueueName, String), (u64, &Job)> = BTreeMap::new();
-    for job in jobs.filter(|job| !(job.is_array() && job.ended_waiting())) {
+    for job in jobs.filter(|job| !(job.is_array() && job.ended_while_waiting())) {
         groups.entry((&job.queue, cause(job).unwrap_or_default())).or_insert((0, job)).0 += 1;
     }
     let group = |((_, cause), (count, newest))| Group { cause, count, newest };
@@ -91,32 +91,36 @@ fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
-/// Returns what a failure has in common with similar ones: its task and its [`pattern`].
+/// Returns what a failure has in common with similar ones: its task and its [`failure_pattern`].
 pub(crate) fn cause(job: &Job) -> Option<String> {
-    let pattern = pattern(job)?;
+    let pattern = failure_pattern(job)?;
     Some(task_name(job.options()).map(|task| format!("{task}: {pattern}")).unwrap_or(pattern))
 }
 
 /// Returns a failure's exit code, and its summary without the parts that differ from job to job.
-pub(crate) fn pattern(job: &Job) -> Option<String> {
-    let text = masked(&summary(job)?);
+pub(crate) fn failure_pattern(job: &Job) -> Option<String> {
+    let text = mask_variable_parts(&summary(job)?);
     Some(match job.ending.as_ref().and_then(|ending| ending.exit_code) {
         Some(code) => format!("{text} (exit code {code})"),
         None => text,
     })
 }
 
-pub(crate) fn finished(job: &Job) -> Millis {
+pub(crate) fn finished_at(job: &Job) -> Millis {
     job.ending.as_ref().map_or(job.created_ms, |ending| ending.finished_ms)
 }
 
 /// Replaces numbers, ids, addresses, URLs and paths with `*`.
-fn masked(error: &str) -> String {
+fn mask_variable_parts(error: &str) -> String {
     let is_separator = |c: char| c.is_whitespace() || SEPARATORS.contains(c);
     let (mut text, mut previous) = (String::new(), "");
     for part in error.split_inclusive(is_separator) {
         let word = part.trim_end_matches(|c| is_separator(c) || ":.".contains(c));
-        text.push_str(if varies(word) && !is_status_code(previous, word) { "*" } else { word });
+        text.push_str(if is_variable_word(word) && !is_status_code(previous, word) {
+            "*"
+        } else {
+            word
+        });
         text.push_str(part.get(word.len()..).unwrap_or_default());
         if !word.is_empty() {
             previous = word;
@@ -125,7 +129,7 @@ fn masked(error: &str) -> String {
     text
 }
 
-fn varies(word: &str) -> bool {
+fn is_variable_word(word: &str) -> bool {
     let is_class = word.ends_with("Error") || word.ends_with("Exception");
     let is_hex = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
     !is_class && (is_hex || word.contains(|c: char| c.is_ascii_digit() || "@/".contains(c)))
@@ -156,7 +160,7 @@ mod tests {
             ("cannot open '/tmp/a.png' on 10.0.0.7:5432", "cannot open '*' on *"),
             ("KeyError: 'näme'", "KeyError: 'näme'"),
         ] {
-            assert_eq!(masked(error), expected);
+            assert_eq!(mask_variable_parts(error), expected);
         }
     }
 }

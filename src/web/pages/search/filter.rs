@@ -48,11 +48,11 @@ impl Terms {
     }
 
     pub(crate) fn with(&self, name: &'static str, value: impl ToString) -> Self {
-        self.without(name).and(name, value)
+        self.without(name).with_added(name, value)
     }
 
     /// Like [`Self::with`], but keeps the other values of the parameter.
-    pub(crate) fn and(mut self, name: &'static str, value: impl ToString) -> Self {
+    pub(crate) fn with_added(mut self, name: &'static str, value: impl ToString) -> Self {
         self.0.push((name, value.to_string()));
         self
     }
@@ -97,7 +97,7 @@ impl JobFilter {
         let since = query.by("since", |time| zone.parse_past(time))?;
         let until = query.by("until", |time| zone.parse_past(time))?;
         let cause = query.text("cause")?;
-        let base = Filter { status, since, until, ..api::jobs::filter(query)? };
+        let base = Filter { status, since, until, ..api::jobs::parse_filter(query)? };
         Ok(Self { state: state.flatten(), terms, text, cause, ..Self::from(base) })
     }
 
@@ -150,7 +150,7 @@ impl JobFilter {
             let filter = Filter { status: Some(status), ..all };
             let mut left = machine.count(status, self.base.queue.as_ref());
             let rest = scan(machine, &filter, Budget::COUNT, |job| {
-                let own = counts.iter_mut().find(|(state, _)| *state == State::of(job));
+                let own = counts.iter_mut().find(|(state, _)| *state == State::from_job(job));
                 if let Some((_, count)) = own.filter(|_| self.matches_in_any_state(job)) {
                     count.value += 1;
                 }
@@ -165,12 +165,13 @@ impl JobFilter {
     }
 
     fn matches(&self, job: &Job) -> bool {
-        self.state.is_none_or(|state| State::of(job) == state) && self.matches_in_any_state(job)
+        self.state.is_none_or(|state| State::from_job(job) == state)
+            && self.matches_in_any_state(job)
     }
 
     fn matches_in_any_state(&self, job: &Job) -> bool {
         self.cause.as_ref().is_none_or(|cause| failure::cause(job).as_ref() == Some(cause))
-            && self.text.as_ref().is_none_or(|text| text.is_in(job))
+            && self.text.as_ref().is_none_or(|text| text.occurs_in(job))
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<No
     let levels: Vec<_> = stages.chunk_by(|one, other| one.1.depth == other.1.depth).collect();
     let levels: Vec<_> = levels.iter().zip(shown_levels(graph, &levels, origin)).collect();
     let rows = levels.chunk_by(|one, other| !one.1 && !other.1).map(|run| match run {
-        [(level, _)] => split(level),
+        [(level, _)] => split_into_nodes(level),
         _ => vec![run.iter().flat_map(|(level, _)| level.iter().copied()).collect()],
     });
     let (mut nodes, mut node_of) = (Vec::new(), vec![None; graph.stages.len()]);
@@ -76,7 +76,7 @@ fn shown_levels(graph: &WorkflowGraph<'_>, levels: &[&[Numbered<'_>]], origin: J
 
 /// Divides the stages of one depth into nodes. If there are too many, those that need the least
 /// attention share the last node.
-fn split<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
+fn split_into_nodes<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
     let (mut single, mut rest) = (level.to_vec(), None);
     if single.len() > ROW_NODES_MAX {
         single.sort_by_cached_key(|(_, stage)| stage.jobs.iter().map(|job| urgency(job)).min());
@@ -90,7 +90,7 @@ fn split<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
 /// Returns a key by which the jobs that hold up a workflow come first.
 pub(crate) fn urgency(job: &Job) -> u8 {
     match job.status {
-        Status::Failed if !job.ended_waiting() => 0,
+        Status::Failed if !job.ended_while_waiting() => 0,
         Status::Running => 1,
         Status::Pending => 2,
         Status::Failed | Status::Cancelled => 3,

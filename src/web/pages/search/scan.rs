@@ -114,7 +114,7 @@ pub(super) fn find<'a>(
 
 /// Finds up to `limit` jobs that refer to job `id`. Such jobs are usually submitted soon after it,
 /// so the search starts with the following ids.
-pub(crate) fn related(
+pub(crate) fn find_related(
     machine: &Machine,
     id: JobId,
     limit: usize,

@@ -36,7 +36,7 @@ impl State {
         Self::Cancelled,
     ];
 
-    pub(crate) fn of(job: &Job) -> Self {
+    pub(crate) fn from_job(job: &Job) -> Self {
         match job.status {
             Status::Pending => match job.extra.as_deref().filter(|_| job.is_held()) {
                 None => Self::Ready,
@@ -124,7 +124,7 @@ impl<'a> StateCounts<'a> {
             let (status, queue) = (Some(Status::Pending), queue.cloned());
             let filter = Filter { status, queue, newest: true, ..Filter::default() };
             scan(machine, &filter, Budget::PAGE, |job| {
-                let state = State::of(job);
+                let state = State::from_job(job);
                 counts.scheduled += u64::from(state == State::Scheduled);
                 counts.retrying += u64::from(state == State::Retrying);
                 counts.blocked += u64::from(state == State::Blocked);
@@ -140,7 +140,7 @@ impl<'a> StateCounts<'a> {
         self.held.saturating_sub(self.scheduled + self.retrying + self.blocked)
     }
 
-    pub(crate) fn of(&self, state: State) -> Count {
+    pub(crate) fn count(&self, state: State) -> Count {
         let scanned = |value| Count { value, is_partial: self.unclassified() > 0 };
         let exact = |value| Count { value, is_partial: false };
         let with_status = self.machine.count(state.status(), self.queue);

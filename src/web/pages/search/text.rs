@@ -22,7 +22,7 @@ impl SearchText {
         Self { exact: Text::new(text), json, has_quote: text.contains('\'') }
     }
 
-    pub(super) fn is_in(&self, job: &Job) -> bool {
+    pub(super) fn occurs_in(&self, job: &Job) -> bool {
         let (options, is_in) = (job.options(), |it: &str| self.exact.is_in_payload(it.as_bytes()));
         // The libraries' own entries, such as `task_input`, would match most jobs.
         options.meta.iter().any(|(name, value)| !name.starts_with("task_") && is_in(value))
@@ -31,10 +31,10 @@ impl SearchText {
             || options.cron.as_ref().is_some_and(|cron| is_in(cron.name.as_str()))
             || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
             || failure::summary(job).is_some_and(|summary| is_in(&summary))
-            || job.whole().is_some_and(|body| self.is_in_body(job.kind, &body))
+            || job.whole().is_some_and(|body| self.occurs_in_body(job.kind, &body))
     }
 
-    fn is_in_body(&self, kind: Kind, body: &[u8]) -> bool {
+    fn occurs_in_body(&self, kind: Kind, body: &[u8]) -> bool {
         let text = || str::from_utf8(body).unwrap_or_default();
         let quoted = || command_line(&text().split('\0').map(String::from).collect::<Vec<_>>());
         match (kind, &self.json) {
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn text_is_found_as_stored_and_as_shown() {
         let finds =
-            |text, kind, body: &str| SearchText::new(text).is_in_body(kind, body.as_bytes());
+            |text, kind, body: &str| SearchText::new(text).occurs_in_body(kind, body.as_bytes());
         for body in [r#"{"order":10003,"to":["a, b"]}"#, r#"{"order": 10003, "to": ["a, b"]}"#] {
             for text in [r#""order": 10003"#, r#""ORDER":10003"#, "3,   \"to\": [  \"a", "a, b"] {
                 assert!(finds(text, Kind::Payload, body), "{text} in {body}");

@@ -12,13 +12,13 @@ use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::queue::job::Job;
 use crate::web::pages::actions::{DEPENDENTS, Operation};
-use crate::web::pages::layout::{Content, Frame, Seen};
+use crate::web::pages::layout::{Content, Frame, PageState};
 use crate::web::pages::search::failure::{self, GROUPED_MAX};
 use crate::web::pages::search::{State, Terms};
 use crate::web::pages::views::{job_edit, job_relations, wait_reasons};
-use crate::web::pages::widgets::buttons::{confirmed, primary};
+use crate::web::pages::widgets::buttons::{confirm_button, primary_button};
 use crate::web::pages::widgets::copy_commands::Equivalent;
-use crate::web::pages::widgets::display::{badge, count, number, short};
+use crate::web::pages::widgets::display::{badge, format_count, number, short_id};
 use crate::web::pages::widgets::links::{
     breadcrumb, job_url, list_url, to_batch, to_queue, workflow_url,
 };
@@ -33,7 +33,7 @@ const INDEXES_MAX: usize = 50;
 
 /// Returns `None` if the job is not an array.
 pub(super) fn content(
-    seen: &Seen<'_>,
+    seen: &PageState<'_>,
     frame: &Frame,
     job: &Job,
     reveals_env: bool,
@@ -42,10 +42,10 @@ pub(super) fn content(
     let path = format!("jobs/{}", job.id);
     let is_running = seen.machine.elements_in(job, Status::Running).next().is_some();
     let page = html! {
-        (breadcrumb(frame, "jobs", "Jobs", &format!("Array {}", short(job.id))))
+        (breadcrumb(frame, "jobs", "Jobs", &format!("Array {}", short_id(job.id))))
         div .title {
             h1 { (body::job_label(job)) }
-            @if job.status.is_final() { (state_badge(State::of(job))) }
+            @if job.status.is_final() { (state_badge(State::from_job(job))) }
             @else if is_running { (state_badge(State::Running)) }
             @else { (badge("ready", "Pending")) }
             (actions(seen, frame, job, members))
@@ -53,7 +53,7 @@ pub(super) fn content(
         div .columns {
             div {
                 (batch_members::progress(members, size, ("element", "elements")))
-                (failure_box::own(frame, job))
+                (failure_box::for_job(frame, job))
                 (failed_indexes(seen, frame, job, members))
                 @if job.status == Status::Pending { (wait_reasons::section(seen, frame, job)) }
                 (job_relations::dependents(seen, frame, job))
@@ -61,7 +61,7 @@ pub(super) fn content(
             }
             div {
                 (details(frame, job, size))
-                @let example = job_edit::example(seen.machine, job);
+                @let example = job_edit::representative_job(seen.machine, job);
                 (options::section(frame, &without_element_keys(example), &path, reveals_env))
             }
         }
@@ -77,17 +77,19 @@ fn without_element_keys(element: &Job) -> Options {
     Options { meta, ..options.clone() }
 }
 
-fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, members: &Members) -> Markup {
-    let (id, state) = (job.id.to_string(), State::of(job));
+fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, members: &Members) -> Markup {
+    let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
     let label = match seen.machine.failed_because_of(&[job]).len() as u64 {
         0 => "Retry what failed".into(),
-        others => format!("Retry what failed, and {}", count(others, "dependent", "dependents")),
+        others => {
+            format!("Retry what failed, and {}", format_count(others, "dependent", "dependents"))
+        }
     };
     html! {
         div .actions {
             @if may_retry {
-                (primary(frame, &label, Operation::Retry.action(), &[("id", &id), (DEPENDENTS, "yes")]))
+                (primary_button(frame, &label, Operation::Retry.action(), &[("id", &id), (DEPENDENTS, "yes")]))
             }
             @if let Some(title) = job_edit::title(frame, job) {
                 a .button href=(frame.link(&format!("jobs/{id}/edit"))) { (title) }
@@ -95,7 +97,7 @@ fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, members: &Members) -> Mark
             a .button href=(workflow_url(frame, job.id)) { "View workflow" }
             @for operation in [Operation::Cancel, Operation::Purge] {
                 @if operation.applies_to(state) {
-                    (confirmed(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
         }
@@ -103,7 +105,7 @@ fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, members: &Members) -> Mark
 }
 
 /// Lists the failed indexes by error, starting with the most common error.
-fn failed_indexes(seen: &Seen<'_>, frame: &Frame, array: &Job, members: &Members) -> Markup {
+fn failed_indexes(seen: &PageState<'_>, frame: &Frame, array: &Job, members: &Members) -> Markup {
     let mut by_error = BTreeMap::<String, Vec<&Job>>::new();
     for element in seen.machine.elements_in(array, Status::Failed).take(GROUPED_MAX) {
         by_error.entry(failure::summary(element).unwrap_or_default()).or_default().push(element);
@@ -143,7 +145,7 @@ fn failure_row(frame: &Frame, error: &str, elements: &[&Job]) -> Markup {
                 div .chips { @for element in elements.iter().take(INDEXES_MAX) {
                     a .tag href=(job_url(frame, element.id)) {
                         @if let Some(index) = element.element_index() { (index) }
-                        @else { (short(element.id)) }
+                        @else { (short_id(element.id)) }
                     }
                 } }
             }
@@ -163,13 +165,13 @@ fn details(frame: &Frame, job: &Job, size: u64) -> Markup {
                 button .script .small type="button" data-copy="code" { "Copy" }
             }
             dl .facts {
-                dt { "Array" } dd { (count(size, "element", "elements")) }
+                dt { "Array" } dd { (format_count(size, "element", "elements")) }
                 dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
                 @if let Some(batch) = job.options().batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
                 @if let Some(key) = &job.options().unique { dt { "Unique key" } dd { (key) } }
-                dt { "Submitted" } dd { (frame.when(job.created_ms)) }
+                dt { "Submitted" } dd { (frame.time_with_age(job.created_ms)) }
                 @if let Some(ending) = &job.ending {
-                    dt { "Finished" } dd { (frame.when(ending.finished_ms)) }
+                    dt { "Finished" } dd { (frame.time_with_age(ending.finished_ms)) }
                 }
             }
         }

@@ -5,25 +5,25 @@ use maud::html;
 use crate::net::http::messages::Response;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::layout::{Content, Tab, draw};
+use crate::web::pages::layout::{Content, Tab, render_page};
 use crate::web::pages::views::array;
 use crate::web::pages::widgets::batch_members::{members, progress};
-use crate::web::pages::widgets::buttons::confirmed;
-use crate::web::pages::widgets::display::{badge, short};
+use crate::web::pages::widgets::buttons::confirm_button;
+use crate::web::pages::widgets::display::{badge, short_id};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::{breadcrumb, workflow_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
-    draw(call, Tab::Jobs, move |seen, frame| {
+    render_page(call, Tab::Jobs, move |seen, frame| {
         let callback = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         if let Some(content) = array::content(seen, frame, callback, false) {
             return Ok(content);
         }
         let not_a_batch = || Refusal::not_found(format!("job {id} is not the callback of a batch"));
         let counts = callback.members().ok_or_else(not_a_batch)?;
-        let title = format!("Batch {}", short(id));
+        let title = format!("Batch {}", short_id(id));
         let body = html! {
             (breadcrumb(frame, "jobs", "Jobs", &title))
             div .title {
@@ -35,7 +35,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
                 div .actions {
                     a .button href=(workflow_url(frame, id)) { "View workflow" }
                     @if !counts.closed {
-                        (confirmed(frame, "Close batch", "close", &[("id", &id.to_string())]))
+                        (confirm_button(frame, "Close batch", "close", &[("id", &id.to_string())]))
                     }
                 }
             }

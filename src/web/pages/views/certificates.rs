@@ -23,7 +23,7 @@ pub(super) async fn findings(ctx: &Ctx, status: &ClusterStatus) -> Vec<Finding> 
     for (id, expiry) in expiries {
         for warning in expiry.iter().flat_map(|expiry| expiry.warnings(now)) {
             let text = html! { "Node " (id) ": " (warning.text) "." };
-            found.push(Finding { is_bad: warning.state == State::Expired, text });
+            found.push(Finding { is_problem: warning.state == State::Expired, text });
         }
     }
     found

@@ -9,11 +9,13 @@ use crate::net::http;
 use crate::net::http::messages::Response;
 use crate::net::shared::Led;
 use crate::types::NodeId;
-use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::views::{certificates, health};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
-use crate::web::pages::widgets::display::{age, badge, hidden_heading, number, sentence, size};
+use crate::web::pages::widgets::display::{
+    badge, capitalize, format_age, format_size, hidden_heading, number,
+};
 use crate::web::remote_status;
 use crate::web::request::Call;
 use crate::wire::health::Health;
@@ -30,8 +32,8 @@ struct NodeMetrics {
 }
 
 impl NodeMetrics {
-    fn of(metrics: &str) -> Self {
-        let whole = |name| remote_status::value(metrics, name);
+    fn parse(metrics: &str) -> Self {
+        let whole = |name| remote_status::metric_value(metrics, name);
         Self {
             log_bytes: whole("raftq_log_disk_bytes"),
             queue_bytes: whole("raftq_machine_bytes"),
@@ -47,22 +49,22 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
         let call = &call;
         async move {
             if node.id == call.ctx.config.node {
-                return NodeMetrics::of(&http::metrics(&call.ctx.shared, false));
+                return NodeMetrics::parse(&http::metrics(&call.ctx.shared, false));
             }
             if !node.is_alive {
                 return NodeMetrics::default();
             }
-            remote_status::metrics(&call.ctx, &node.addr)
+            remote_status::fetch_metrics(&call.ctx, &node.addr)
                 .await
-                .map_or_else(|_silent| NodeMetrics::default(), |text| NodeMetrics::of(&text))
+                .map_or_else(|_silent| NodeMetrics::default(), |text| NodeMetrics::parse(&text))
         }
     });
     let metrics = join_all(metrics).await;
     let expiring = certificates::findings(&call.ctx, &status).await;
     let served_by = call.ctx.config.node;
     let leaders = call.ctx.shared.leaders.all();
-    draw(call, Tab::Cluster, move |_, frame| {
-        let mut findings = health::nodes(&of_nodes);
+    render_page(call, Tab::Cluster, move |_, frame| {
+        let mut findings = health::node_findings(&of_nodes);
         findings.extend(expiring);
         let equivalent = Equivalent::new("cluster status", "cluster");
         let body = html! {
@@ -126,15 +128,15 @@ fn row(
                 @if !node.is_alive && status.from_leader { (badge("failed", "Unreachable")) }
                 @else if is_leader { (badge("completed", "Leader")) }
                 @else if node.role == "damaged" { (badge("failed", "Damaged")) }
-                @else { (badge("ready", &sentence(&node.role))) }
+                @else { (badge("ready", &capitalize(&node.role))) }
             }
             (cell("lag", node.is_alive.then(|| number(lag))))
             td .nowrap data-label="state hash" { @if !node.digest.is_empty() {
                 code { (node.digest.get(..8).unwrap_or(&node.digest)) }
                 " " span .dim { "at " (number(node.digest_index.0)) }
             } }
-            (cell("log on disk", metrics.log_bytes.map(size)))
-            (cell("state in memory", metrics.queue_bytes.map(size)))
+            (cell("log on disk", metrics.log_bytes.map(format_size)))
+            (cell("state in memory", metrics.queue_bytes.map(format_size)))
             (cell("slowest sync", metrics.sync_micros.map(|micros| roughly(micros / 1000))))
             (cell("connections", metrics.connections.map(number)))
             td .buttons { @if node.role == "follower" && node.is_alive && status.from_leader {
@@ -185,8 +187,8 @@ fn leader_history(frame: &Frame, leaders: &[Led]) -> Markup {
                             None => span .dim { "No leader" },
                         } }
                         td .end { (number(led.term.0)) }
-                        td .end { (frame.clock(led.at)) }
-                        td .end { @if ms < 1000 { (roughly(ms)) } @else { (age(ms)) } }
+                        td .end { (frame.clock_time(led.at)) }
+                        td .end { @if ms < 1000 { (roughly(ms)) } @else { (format_age(ms)) } }
                     }
                 } }
             } }

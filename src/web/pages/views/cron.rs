@@ -10,11 +10,11 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::queue::query::list::Filter;
 use crate::types::CronName;
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::{CronFailure, JobFilter, Terms};
-use crate::web::pages::views::crons::{alerts, run_and_pause};
-use crate::web::pages::widgets::buttons::confirmed;
-use crate::web::pages::widgets::display::{badge, number, sentence};
+use crate::web::pages::views::crons::{alerts, run_and_pause_buttons};
+use crate::web::pages::widgets::buttons::confirm_button;
+use crate::web::pages::widgets::display::{badge, capitalize, number};
 use crate::web::pages::widgets::links::{
     breadcrumb, cron_path, job_url, list_url, to_group, to_queue,
 };
@@ -26,7 +26,7 @@ const RUNS_SHOWN: usize = 15;
 
 pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Refusal> {
     let reveals_env = options::reveals_env(&mut call.query)?;
-    draw(call, Tab::Crons, move |seen, frame| {
+    render_page(call, Tab::Crons, move |seen, frame| {
         let (cron, path) = (find(seen, &name)?, cron_path(&name));
         let job_options = cron.new.options.as_deref().unwrap_or(Options::NONE);
         let page = html! {
@@ -35,11 +35,11 @@ pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Ref
                 h1 { (name) }
                 @if cron.paused_ms.is_some() { (badge("warn", "Paused")) }
                 div .actions {
-                    (run_and_pause(frame, cron))
+                    (run_and_pause_buttons(frame, cron))
                     @if frame.allows(Right::Admin) {
                         a .button href=(frame.link(&format!("{path}/edit"))) { "Edit" }
                     }
-                    (confirmed(frame, "Delete", "remove-cron", &[("cron", name.as_str())]))
+                    (confirm_button(frame, "Delete", "remove-cron", &[("cron", name.as_str())]))
                 }
             }
             div .columns {
@@ -63,7 +63,7 @@ pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Ref
     .await
 }
 
-pub(super) fn find<'a>(seen: &Seen<'a>, name: &CronName) -> Result<&'a Cron, Refusal> {
+pub(super) fn find<'a>(seen: &PageState<'a>, name: &CronName) -> Result<&'a Cron, Refusal> {
     let cron = seen.machine.crons().get(name).map(|cron| &**cron);
     cron.ok_or_else(|| Refusal::not_found(format!("cron {name} does not exist")))
 }
@@ -77,25 +77,25 @@ pub(super) fn missed_label(missed: Missed) -> &'static str {
 }
 
 fn problems(frame: &Frame, cron: &Cron) -> Markup {
-    let losses = cron.view(false).losses(|at| frame.zone.clock(at));
+    let losses = cron.view(false).losses(|at| frame.zone.format_clock(at));
     html! {
         @if let Some(error) = cron.last_error.as_deref() {
             p .notice .bad { "A job was not submitted: " (error) }
         }
         @if !losses.is_empty() { p .notice { "Scheduled runs: " (losses.join("; ")) "." } }
         @if let Some(note) = schedule::either_day(&cron.new.spec) {
-            p .notice { (sentence(&note)) }
+            p .notice { (capitalize(&note)) }
         }
     }
 }
 
-fn last_failure(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let Some(failing) = CronFailure::of(seen.machine, cron) else { return html! {} };
+fn last_failure(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let Some(failing) = CronFailure::from_cron(seen.machine, cron) else { return html! {} };
     html! {
         section #error .failure {
             div .title {
                 h2 { (failing.headline()) }
-                span .dim { (frame.when(failing.finished)) }
+                span .dim { (frame.time_with_age(failing.finished)) }
                 @if let Some(job) = failing.job {
                     a .actions .button .small href=(job_url(frame, job.id)) { "View job" }
                 }
@@ -105,7 +105,7 @@ fn last_failure(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn runs(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+fn runs(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     let name = &cron.new.name;
     let base =
         Filter { cron: Some(name.clone()), newest: true, limit: RUNS_SHOWN, ..Filter::default() };
@@ -137,13 +137,15 @@ fn timetable(frame: &Frame, cron: &Cron) -> Markup {
             dl .facts {
                 dt { "Schedule" } dd { code { (cron.new.spec) } }
                 dt { "Time zone" } dd { (cron.new.tz) }
-                @if let Some(since) = cron.paused_ms { dt { "Paused" } dd { (frame.when(since)) } }
+                @if let Some(since) = cron.paused_ms {
+                    dt { "Paused" } dd { (frame.time_with_age(since)) }
+                }
                 @else {
                     dt { "Next runs" }
                     dd {
                         @for &slot in &slots { div {
                             // The viewer's zone may differ from the cron's zone above.
-                            (frame.clock(slot)) " " (frame.zone.format(slot, "%Z"))
+                            (frame.clock_time(slot)) " " (frame.zone.format(slot, "%Z"))
                         } }
                         @if slots.is_empty() { "Never" }
                     }
@@ -155,9 +157,9 @@ fn timetable(frame: &Frame, cron: &Cron) -> Markup {
                 }
                 dt { "Runs so far" } dd { (number(cron.fired)) " on schedule" }
                 @if let Some(at) = cron.lost.last_success_ms() {
-                    dt { "Last success" } dd { (frame.when(at)) }
+                    dt { "Last success" } dd { (frame.time_with_age(at)) }
                 }
-                dt { "Created" } dd { (frame.when(cron.created_ms)) }
+                dt { "Created" } dd { (frame.time_with_age(cron.created_ms)) }
                 @if let Some(source) = &cron.source { dt { "Imported from" } dd { (source) } }
             }
         }

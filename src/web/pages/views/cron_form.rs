@@ -8,7 +8,7 @@ use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
-use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::views::cron::{find, missed_label};
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, cron_path};
@@ -17,7 +17,7 @@ use crate::wire::message::Refusal;
 
 /// `name` is the cron to edit, or `None` for a new cron.
 pub(crate) async fn page(call: Call, name: Option<CronName>) -> Result<Response, Refusal> {
-    draw(call, Tab::Crons, move |seen, frame| {
+    render_page(call, Tab::Crons, move |seen, frame| {
         frame.require(Right::Admin)?;
         Ok(content(frame, name.map(|name| find(seen, &name)).transpose()?))
     })
@@ -39,7 +39,7 @@ fn content(frame: &Frame, existing: Option<&Cron>) -> Content {
     let body = html! {
         (breadcrumb(frame, "crons", "Crons", &title))
         div .title { h1 { (title) } }
-        form .card .fields .narrow method="post" action={ (frame.up) "do" } {
+        form .card .fields .narrow method="post" action={ (frame.root_path) "do" } {
             input type="hidden" name="do" value=(action);
             @if let Some(source) = existing.and_then(|cron| cron.source.as_ref()) {
                 p .notice .wide {

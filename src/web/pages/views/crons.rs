@@ -6,31 +6,31 @@ use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::{CronName, JobId};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::{CronFailure, State, failure};
 use crate::web::pages::widgets::body::{body_preview, task_name};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
-use crate::web::pages::widgets::display::{badge, hidden_heading, number, sentence};
+use crate::web::pages::widgets::display::{badge, capitalize, hidden_heading, number};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// Crons per page.
-const SHOWN: usize = 200;
+const PAGE_SIZE: usize = 200;
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let after: Option<CronName> = call.query.get("after")?;
-    draw(call, Tab::Crons, move |seen, frame| {
+    render_page(call, Tab::Crons, move |seen, frame| {
         Ok(Content::live("Crons", body(seen, frame, after.as_ref())))
     })
     .await
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
+fn body(seen: &PageState<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
     let mut rest = seen.machine.crons().after(after);
-    let crons: Vec<_> = rest.by_ref().take(SHOWN).collect();
+    let crons: Vec<_> = rest.by_ref().take(PAGE_SIZE).collect();
     let last = crons.last().map(|cron| &cron.new.name).filter(|_| rest.next().is_some());
     let equivalent = Equivalent::new("cron list", "crons");
     html! {
@@ -55,8 +55,8 @@ fn body(seen: &Seen<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
     }
 }
 
-fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let failing = CronFailure::of(seen.machine, cron);
+fn row(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let failing = CronFailure::from_cron(seen.machine, cron);
     let task = cron.new.options.as_deref().and_then(task_name);
     html! {
         tr data-key=(cron.new.name) {
@@ -82,26 +82,26 @@ fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
             td .nowrap data-label="next run" {
                 @if cron.paused_ms.is_some() { (badge("warn", "Paused")) }
                 @else if let Some(next) = cron.next_ms {
-                    (frame.clock(next)) " " div .detail { (frame.ago(next)) }
+                    (frame.clock_time(next)) " " div .detail { (frame.relative_time(next)) }
                 } @else { span .dim { "Never" } }
             }
-            td .buttons { (run_and_pause(frame, cron)) }
+            td .buttons { (run_and_pause_buttons(frame, cron)) }
         }
     }
 }
 
-fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let losses = cron.view(false).losses(|at| frame.zone.clock(at));
+fn last_run(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let losses = cron.view(false).losses(|at| frame.zone.format_clock(at));
     html! {
         @if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
             a .nowrap href=(job_url(frame, job.id)) {
-                (state_badge(State::of(job))) " " (frame.ago(job.created_ms))
+                (state_badge(State::from_job(job))) " " (frame.relative_time(job.created_ms))
             }
             @if let Some(error) = failure::summary(job) { " " div .detail .error { (error) } }
         } @else if let Some(last) = cron.lost.last_outcome {
             span .nowrap {
-                (badge(last.status.as_str(), &sentence(last.status.as_str()))) " "
-                (frame.ago(last.finished_ms))
+                (badge(last.status.as_str(), &capitalize(last.status.as_str()))) " "
+                (frame.relative_time(last.finished_ms))
             }
         } @else {
             span .dim { @if cron.last_job.is_some() { "Purged" } @else { "None yet" } }
@@ -110,7 +110,7 @@ fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
             " " div .detail .error { "Not submitted: " (error) }
         }
         @if let Some(command) = cron.lost.health.failed_command() {
-            " " div .detail .error { "The on-failure command " (command.in_words()) }
+            " " div .detail .error { "The on-failure command " (command.describe()) }
         }
         @if !losses.is_empty() { " " div .detail { (losses.join("; ")) } }
     }
@@ -118,7 +118,7 @@ fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
 
 /// Describes a stall and a failed on-failure command. Each text continues a sentence whose subject
 /// is the cron.
-pub(super) fn alerts(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Vec<Markup> {
+pub(super) fn alerts(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Vec<Markup> {
     let link = |id: JobId| {
         html! {
             @if seen.machine.job(id).is_some() { " " a href=(job_url(frame, id)) { "View job" } }
@@ -127,19 +127,19 @@ pub(super) fn alerts(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Vec<Markup>
     let health = cron.lost.health;
     let stall = cron.view(false).stalled_since_ms().zip(health.awaited).map(|(since, run)| {
         html! {
-            "has stalled: no job has finished since " (frame.clock(since)) "." (link(run.job))
+            "has stalled: no job has finished since " (frame.clock_time(since)) "." (link(run.job))
         }
     });
     let command = health.failed_command().map(|it| {
         html! {
-            "could not report a problem: its on-failure command " (it.in_words()) "."
+            "could not report a problem: its on-failure command " (it.describe()) "."
             (link(it.job))
         }
     });
     stall.into_iter().chain(command).collect()
 }
 
-pub(super) fn run_and_pause(frame: &Frame, cron: &Cron) -> Markup {
+pub(super) fn run_and_pause_buttons(frame: &Frame, cron: &Cron) -> Markup {
     let target = [("cron", cron.new.name.as_str())];
     html! {
         (button(frame, "Run now", "trigger", &target))

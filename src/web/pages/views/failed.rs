@@ -5,13 +5,13 @@ use maud::{Markup, html};
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
 use crate::types::QueueName;
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::Terms;
 use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
 use crate::web::pages::widgets::body::task_name;
-use crate::web::pages::widgets::buttons::{button, confirmed};
+use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::copy_commands::Equivalent;
-use crate::web::pages::widgets::display::{hidden_heading, jobs, number};
+use crate::web::pages::widgets::display::{format_job_count, hidden_heading, number};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::{list_url, status_url, to_queue, workflow_url};
 use crate::web::request::Call;
@@ -23,15 +23,16 @@ const GROUPS_SHOWN: usize = 50;
 const RECENT_SHOWN: usize = 25;
 
 pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    draw(call, Tab::Failed, |seen, frame| Ok(Content::live("Failed", body(seen, frame)))).await
+    render_page(call, Tab::Failed, |seen, frame| Ok(Content::live("Failed", body(seen, frame))))
+        .await
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
+fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
     let total = seen.machine.counts().failed;
     let recent: Vec<&Job> = seen.machine.failures().take(RECENT_SHOWN).map(|job| &**job).collect();
     let terms = Terms::default().with("status", "failed");
     html! {
-        div .title { h1 { "Failed" } span .dim { (jobs(total)) } }
+        div .title { h1 { "Failed" } span .dim { (format_job_count(total)) } }
         @if total == 0 { p .empty { "No failed jobs." } } @else {
             (by_cause(seen, frame, None))
             section #recent {
@@ -47,7 +48,7 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
 }
 
 /// Renders the groups of similar failures, in one queue or in all.
-pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
+pub(super) fn by_cause(seen: &PageState<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
     let newest = seen.machine.failures().take(GROUPED_MAX).map(|job| &**job);
     let groups = failure::groups(newest.filter(|job| queue.is_none_or(|it| job.queue == *it)));
     let is_complete = seen.machine.counts().failed <= GROUPED_MAX as u64;
@@ -78,16 +79,20 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
 }
 
 /// Unless the groups are complete, a retry may include older jobs than those counted.
-fn row(seen: &Seen<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
+fn row(seen: &PageState<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
     let Group { cause, count, newest } = group;
     let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
-    let label = if is_complete { format!("Retry {}", jobs(*count)) } else { "Retry all".into() };
+    let label = if is_complete {
+        format!("Retry {}", format_job_count(*count))
+    } else {
+        "Retry all".into()
+    };
     // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
     // The confirmation also offers to retry the jobs that failed because of these.
     let asks = *count > 1 || !is_complete || seen.machine.is_in_workflow(newest);
-    let button = if asks { confirmed } else { button };
-    let pattern = failure::pattern(newest).unwrap_or_default();
+    let button = if asks { confirm_button } else { button };
+    let pattern = failure::failure_pattern(newest).unwrap_or_default();
     let example = failure::summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {
@@ -97,7 +102,7 @@ fn row(seen: &Seen<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> 
                     @if let Some(task) = task_name(newest.options()) { bdi .task { (task) } " " }
                     code { (pattern) }
                 }
-                @if newest.ended_waiting() {
+                @if newest.ended_while_waiting() {
                     div .detail {
                         "Failed while waiting for its inputs. "
                         a href=(workflow_url(frame, newest.id)) { "View the latest workflow" }
@@ -105,7 +110,7 @@ fn row(seen: &Seen<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> 
                 } @else if let Some(example) = example { div .detail { "Latest: " (example) } }
             }
             td .nowrap data-label="queue" { (to_queue(frame, &newest.queue)) }
-            td .end { (frame.when(failure::finished(newest))) }
+            td .end { (frame.time_with_age(failure::finished_at(newest))) }
             // Retry only the similar jobs that had failed by this index.
             td .buttons { (button(frame, &label, "retry", &[("like", &like), ("entry", &entry)])) }
         }

@@ -5,13 +5,13 @@ use maud::{Markup, html};
 use crate::format::lease::detached_counts;
 use crate::jobs::reason::JobReason;
 use crate::types::{JobId, Millis, QueueName};
-use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::layout::{Frame, PageState};
 use crate::web::pages::search::{CronFailure, Stalled, failure};
 use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::body::task_name;
-use crate::web::pages::widgets::buttons::{button, confirmed};
-use crate::web::pages::widgets::display::{count, jobs, number};
+use crate::web::pages::widgets::buttons::{button, confirm_button};
+use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue, to_worker, workflow_url};
 use crate::wire::health;
 
@@ -32,24 +32,24 @@ const LISTED_MAX: usize = 100;
 
 pub(super) struct Finding {
     /// Work or fault tolerance is impaired until this is fixed.
-    pub(super) is_bad: bool,
+    pub(super) is_problem: bool,
     pub(super) text: Markup,
 }
 
-fn bad(text: Markup) -> Finding {
-    Finding { is_bad: true, text }
+fn problem(text: Markup) -> Finding {
+    Finding { is_problem: true, text }
 }
 
-fn warn(text: Markup) -> Finding {
-    Finding { is_bad: false, text }
+fn warning(text: Markup) -> Finding {
+    Finding { is_problem: false, text }
 }
 
 /// Renders findings, the serious ones first.
 pub(super) fn list(findings: &[Finding]) -> Markup {
-    let serious = findings.iter().filter(|finding| finding.is_bad);
+    let serious = findings.iter().filter(|finding| finding.is_problem);
     let mut items = serious
-        .chain(findings.iter().filter(|finding| !finding.is_bad))
-        .map(|finding| html! { li .bad[finding.is_bad] { (finding.text) } });
+        .chain(findings.iter().filter(|finding| !finding.is_problem))
+        .map(|finding| html! { li .bad[finding.is_problem] { (finding.text) } });
     let more = |shown: usize| number(findings.len().saturating_sub(shown) as u64);
     html! {
         @if !findings.is_empty() {
@@ -68,61 +68,73 @@ pub(super) fn list(findings: &[Finding]) -> Markup {
 }
 
 /// Shows the cluster's own findings, which concern its nodes.
-pub(super) fn nodes(findings: &[health::Finding]) -> Vec<Finding> {
-    let show = |it: &health::Finding| Finding { is_bad: it.is_problem, text: html! { (it) } };
+pub(super) fn node_findings(findings: &[health::Finding]) -> Vec<Finding> {
+    let show = |it: &health::Finding| Finding { is_problem: it.is_problem, text: html! { (it) } };
     findings.iter().map(show).collect()
 }
 
 /// Returns the problems of queues, jobs and crons.
-pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
-    let mut found = crons(seen, frame);
-    found.extend(detached(seen, frame));
+pub(super) fn work_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
+    let mut found = cron_findings(seen, frame);
+    found.extend(detached_findings(seen, frame));
     let mut queues = seen.machine.queues();
     for (name, queue) in queues.by_ref().take(QUEUES_MAX) {
         let pending = queue.counts.pending();
         match queue.rules.as_ref().and_then(|rules| rules.paused_ms) {
-            Some(since) if pending > 0 => found.push(warn(html! {
+            Some(since) if pending > 0 => found.push(warning(html! {
                 span {
-                    "Queue " (to_queue(frame, name)) " was paused " (frame.ago(since)) " and has "
-                    (count(pending, "pending job", "pending jobs")) "."
+                    "Queue " (to_queue(frame, name)) " was paused " (frame.relative_time(since))
+                    " and has "
+                    (format_count(pending, "pending job", "pending jobs")) "."
                 }
                 (button(frame, "Resume", "resume", &[("queue", name.as_str())]))
             })),
-            Some(_) | None => found.extend(stuck(seen, frame, name)),
+            Some(_) | None => found.extend(stuck_queue_finding(seen, frame, name)),
         }
     }
     if queues.next().is_some() {
         let checked = number(QUEUES_MAX as u64);
-        found.push(warn(html! { "Only the first " (checked) " queues were checked." }));
+        found.push(warning(html! { "Only the first " (checked) " queues were checked." }));
     }
-    found.extend(misfit(seen, frame));
-    found.extend(stalled(seen, frame));
-    found.extend(failures(seen, frame));
+    found.extend(oversized_job_finding(seen, frame));
+    found.extend(stalled_findings(seen, frame));
+    found.extend(failures_finding(seen, frame));
     found
 }
 
 /// Reports the workers that are out of contact while their attempts' leases last.
-fn detached(seen: &Seen<'_>, frame: &Frame) -> impl Iterator<Item = Finding> {
+fn detached_findings(seen: &PageState<'_>, frame: &Frame) -> impl Iterator<Item = Finding> {
     detached_counts(seen.machine.lease_views()).into_iter().map(|(worker, attempts)| {
-        warn(html! {
+        warning(html! {
             span {
                 "Worker " (to_worker(frame, &worker)) " is out of contact, and may still be "
-                "running " (jobs(attempts.into())) "."
+                "running " (format_job_count(attempts.into())) "."
             }
-            (confirmed(frame, "Forget worker", "forget-worker", &[("worker", worker.as_str())]))
+            (confirm_button(
+                frame, "Forget worker", "forget-worker", &[("worker", worker.as_str())]
+            ))
         })
     })
 }
 
 /// Reports a queue whose first job cannot run on any live worker.
-pub(super) fn stuck(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Option<Finding> {
+pub(super) fn stuck_queue_finding(
+    seen: &PageState<'_>,
+    frame: &Frame,
+    queue: &QueueName,
+) -> Option<Finding> {
     // An older job that waits for its group must not hide a ready job that is stuck.
     let oldest = seen.machine.first_waiting(queue)?.id;
     let ready = seen.machine.first_ready(queue).map(|job| job.id).filter(|id| *id != oldest);
-    ready.into_iter().chain([oldest]).find_map(|id| stuck_job(seen, frame, queue, id))
+    ready.into_iter().chain([oldest]).find_map(|id| stuck_job_finding(seen, frame, queue, id))
 }
 
-fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Option<Finding> {
+fn stuck_job_finding(
+    seen: &PageState<'_>,
+    frame: &Frame,
+    queue: &QueueName,
+    id: JobId,
+) -> Option<Finding> {
     let why = seen.machine.explain(id)?;
     let reason = why.reasons.iter().find(|reason| {
         matches!(
@@ -133,7 +145,7 @@ fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Op
                 | JobReason::Closed { .. }
         )
     })?;
-    Some(bad(html! {
+    Some(problem(html! {
         span {
             "The next job in queue " (to_queue(frame, queue)) " cannot start. "
             (wait_reasons::sentence(frame, &why, reason))
@@ -143,15 +155,15 @@ fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Op
 }
 
 /// Reports a job that is too large for every live worker, even if other jobs are ahead of it.
-fn misfit(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
-    let (job, why) = seen.machine.first_misfit()?;
+fn oversized_job_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
+    let (job, why) = seen.machine.first_unschedulable()?;
     // A job without any worker is reported with its queue.
-    if stuck_job(seen, frame, &job.queue, job.id).is_some()
-        && stuck(seen, frame, &job.queue).is_some()
+    if stuck_job_finding(seen, frame, &job.queue, job.id).is_some()
+        && stuck_queue_finding(seen, frame, &job.queue).is_some()
     {
         return None;
     }
-    Some(bad(html! {
+    Some(problem(html! {
         span {
             "A job in queue " (to_queue(frame, &job.queue)) " cannot start: "
             (why.trim_end_matches('.')) ". Add a suitable worker, or edit the job."
@@ -161,11 +173,12 @@ fn misfit(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
 }
 
 /// Reports the pending jobs that no worker's code can run, and those that wait for a failed job.
-fn stalled(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
+fn stalled_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
     let Stalled { declined, blocked, is_partial } = Stalled::find(seen.machine);
-    let amount = |count| format!("{}{}", if is_partial { "at least " } else { "" }, jobs(count));
+    let amount =
+        |count| format!("{}{}", if is_partial { "at least " } else { "" }, format_job_count(count));
     let declined = declined.into_iter().map(|(task, (count, job))| {
-        bad(html! {
+        problem(html! {
             span {
                 "Workers keep declining " (amount(count)) " of task " bdi { (task) } " in queue "
                 (to_queue(frame, &job.queue)) ". Deploy a worker that can run it: "
@@ -175,7 +188,7 @@ fn stalled(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
         })
     });
     let blocked = blocked.map(|(count, job)| {
-        bad(html! {
+        problem(html! {
             span {
                 "A failed or cancelled input blocks " (amount(count))
                 (if count == 1 { ", " } else { ", such as " }) bdi { (job.stage_name()) }
@@ -187,22 +200,24 @@ fn stalled(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
     declined.chain(blocked).collect()
 }
 
-fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
+fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
     let since = Millis(frame.now.0.saturating_sub(RECENT_MS));
     let newest = seen.machine.failures().take(FAILURES_MAX).map(|job| &**job);
-    let groups = failure::groups(newest.take_while(|job| failure::finished(job) >= since));
+    let groups = failure::groups(newest.take_while(|job| failure::finished_at(job) >= since));
     let total: u64 = groups.iter().map(|group| group.count).sum();
     // A job that failed because of an input does not have the real error.
-    let ran = |group: &failure::Group<'_>| !group.newest.ended_waiting();
+    let ran = |group: &failure::Group<'_>| !group.newest.ended_while_waiting();
     let largest = groups.iter().find(|group| ran(group)).or(groups.first())?;
-    Some(warn(html! {
+    Some(warning(html! {
         span {
             @if total >= FAILURES_MAX as u64 { "At least " }
-            (jobs(total)) " failed in the last hour"
+            (format_job_count(total)) " failed in the last hour"
             @if groups.len() > 1 && groups.len() as u64 == total && groups.iter().all(ran) {
                 ", each with a different cause."
             } @else {
-                @if groups.len() > 1 { ". The most common error affects " (jobs(largest.count)) }
+                @if groups.len() > 1 {
+                    ". The most common error affects " (format_job_count(largest.count))
+                }
                 @if let Some(task) = task_name(largest.newest.options()) {
                     " of task " bdi { (task) }
                 }
@@ -215,23 +230,23 @@ fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
     }))
 }
 
-fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
+fn cron_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
     let mut found = Vec::new();
     for cron in seen.machine.crons().after(None).filter(|cron| cron.paused_ms.is_none()) {
         let name = || to_cron(frame, &cron.new.name);
         for alert in alerts(seen, frame, cron) {
-            found.push(warn(html! { span { "Cron " (name()) " " (alert) } }));
+            found.push(warning(html! { span { "Cron " (name()) " " (alert) } }));
         }
         if let Some(error) = cron.last_error.as_deref() {
             let text = html! { span { "Cron " (name()) " could not submit a job: " (error) } };
-            found.push(warn(text));
+            found.push(warning(text));
         }
-        if let Some(failing) = CronFailure::of(seen.machine, cron) {
-            found.push(warn(html! {
+        if let Some(failing) = CronFailure::from_cron(seen.machine, cron) {
+            found.push(warning(html! {
                 span {
                     "Cron " (name()) " failed "
                     @if failing.count > 1 { (number(failing.count)) " times in a row, last " }
-                    (frame.ago(failing.finished))
+                    (frame.relative_time(failing.finished))
                     @if let Some(error) = failing.error() { ": " code .error { (error) } }
                     @else { "." }
                 }

@@ -20,13 +20,15 @@ use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Index, JobId, Millis};
 use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::{State, awaits_retry};
 use crate::web::pages::views::job_output::{self, LiveOutput};
 use crate::web::pages::views::{array, job_checkpoints, job_edit, job_relations, wait_reasons};
-use crate::web::pages::widgets::buttons::{button, confirmed, confirmed_primary, primary};
+use crate::web::pages::widgets::buttons::{
+    button, confirm_button, primary_button, primary_confirm_button,
+};
 use crate::web::pages::widgets::copy_commands::Equivalent;
-use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
+use crate::web::pages::widgets::display::{capitalize, format_count, meter, number, short_id};
 use crate::web::pages::widgets::job_table::duration_ms;
 use crate::web::pages::widgets::links::{
     breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_queue, to_worker, workflow_url,
@@ -44,7 +46,7 @@ pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal>
         replica_queries::look(&call.ctx, move |look| Some(look.machine.job(id)?.status)).await?;
     let is_running = call.query.peek("at").is_none() && status == Some(Status::Running);
     let live = if is_running { Some(LiveOutput::fetch(&call, id).await) } else { None };
-    draw(call, Tab::Jobs, move |seen, frame| {
+    render_page(call, Tab::Jobs, move |seen, frame| {
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         let array = array::content(seen, frame, job, reveals_env);
         Ok(array.unwrap_or_else(|| content(seen, frame, job, live.as_ref(), reveals_env)))
@@ -77,7 +79,7 @@ pub(crate) async fn download_body(mut call: Call, id: JobId) -> Result<Response,
 }
 
 fn content(
-    seen: &Seen<'_>,
+    seen: &PageState<'_>,
     frame: &Frame,
     job: &Job,
     live: Option<&LiveOutput>,
@@ -90,23 +92,23 @@ fn content(
     let is_in_workflow = seen.machine.is_in_workflow(job);
     let is_stalled = awaits_retry(seen.machine, job);
     let cause =
-        (is_stalled || job.ended_waiting()).then(|| seen.machine.failed_input(job)).flatten();
+        (is_stalled || job.ended_while_waiting()).then(|| seen.machine.failed_input(job)).flatten();
     let has_only_inputs = body::has_no_argument(job) && body::describe_input(job).is_some();
     let checkpoints = job.checkpoints();
     let page = html! {
-        (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
+        (breadcrumb(frame, "jobs", "Jobs", &short_id(job.id)))
         div .title {
             h1 { (body::job_label(job)) }
-            (state_badge(State::of(job)))
+            (state_badge(State::from_job(job)))
             (actions(seen, frame, job, is_in_workflow))
         }
         div .columns {
             div {
-                @if is_in_workflow { (workflow(frame, job, is_stalled)) }
+                @if is_in_workflow { (workflow_link(frame, job, is_stalled)) }
                 @if let Some(cause) = cause {
-                    (failure_box::of_other(frame, cause, "An earlier job did not complete"))
+                    (failure_box::for_other_job(frame, cause, "An earlier job did not complete"))
                 }
-                (failure_box::own(frame, job))
+                (failure_box::for_job(frame, job))
                 @if seen.machine.has_stale_work(job) { (stale_notice(job)) }
                 (cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
@@ -118,11 +120,11 @@ fn content(
                 (wait_reasons::section(seen, frame, job))
                 (job_output::section(frame, job, live, is_detached))
                 (job_checkpoints::section(frame, job.id, &checkpoints))
-                (job_relations::input(frame, job))
+                (job_relations::input_note(frame, job))
                 @match job.unpacked() {
                     Some(_) if has_only_inputs => {},
                     Some(whole) => (body::section(&whole, Some(&body_url))),
-                    None => p .notice { (sentence(&no_payload(seen.machine, job.id).message)) },
+                    None => p .notice { (capitalize(&no_payload(seen.machine, job.id).message)) },
                 }
                 (attempts(frame, job))
                 (job_relations::prerequisites(seen, frame, job))
@@ -138,8 +140,8 @@ fn content(
     Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
-fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
-    let (id, state) = (job.id.to_string(), State::of(job));
+fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
+    let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_duplicate = frame.allows(Right::Submit)
         && (job.kind == Kind::Payload || frame.allows_commands())
         && body::describe_input(job).is_none();
@@ -147,13 +149,13 @@ fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> M
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
                 @let is_likely = operation == Operation::RunNow || !is_in_workflow;
-                @let button = if is_likely { primary } else { button };
+                @let button = if is_likely { primary_button } else { button };
                 @if operation.applies_to(state) && !seen.machine.needs_restart(job) {
                     (button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
             @if job.has_checkpoints() && Operation::Restart.applies_to(state) {
-                (confirmed(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
+                (confirm_button(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
             }
             @if let Some(title) = job_edit::title(frame, job) {
                 a .button href={ (id) "/edit" } { (title) }
@@ -163,7 +165,7 @@ fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> M
             }
             @for operation in [Operation::Cancel, Operation::Purge] {
                 @if operation.applies_to(state) {
-                    (confirmed(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
         }
@@ -171,15 +173,17 @@ fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> M
 }
 
 /// Links to the job's workflow. Retrying only the job would leave the later jobs failed.
-fn workflow(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
+fn workflow_link(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
     html! {
         div #workflow .card .title {
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @if is_stalled || Operation::Retry.applies_to(State::of(job)) {
+                @if is_stalled || Operation::Retry.applies_to(State::from_job(job)) {
                     @let id = job.id.to_string();
-                    (confirmed_primary(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
+                    (primary_confirm_button(
+                        frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]
+                    ))
                 }
             }
         }
@@ -197,7 +201,7 @@ fn stale_notice(job: &Job) -> Markup {
 }
 
 /// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
-fn cron_hint(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+fn cron_hint(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(cron) = &job.options().cron else { return html! {} };
     let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
     html! {
@@ -241,7 +245,7 @@ fn attempt(frame: &Frame, event: &Event) -> Markup {
         tr {
             td data-label="attempt" { (attempt) }
             td .nowrap { (worker.as_deref().unwrap_or_default()) }
-            td .nowrap { @if let Some(started) = started { (frame.clock(Millis(started.0))) } }
+            td .nowrap { @if let Some(started) = started { (frame.clock_time(Millis(started.0))) } }
             td .end { @if let Some((started, ended)) = started.zip(ended) {
                 (roughly(ended.0.saturating_sub(started.0)))
             } }
@@ -253,7 +257,7 @@ fn attempt(frame: &Frame, event: &Event) -> Markup {
     }
 }
 
-fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+fn details(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let duration = duration_ms(frame, job);
     let run = job.run.as_ref().filter(|_| duration.is_some());
     let interrupted = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
@@ -269,11 +273,13 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                 button .script .small type="button" data-copy="code" { "Copy" }
             }
             dl .facts {
-                (origin(seen, frame, job))
-                dt { "Submitted" } dd { (frame.when(job.created_ms)) }
-                @if let Some(run) = run { dt { "Started" } dd { (frame.when(run.started_ms)) } }
+                (origin_facts(seen, frame, job))
+                dt { "Submitted" } dd { (frame.time_with_age(job.created_ms)) }
+                @if let Some(run) = run {
+                    dt { "Started" } dd { (frame.time_with_age(run.started_ms)) }
+                }
                 @if let Some(ending) = &job.ending {
-                    dt { "Finished" } dd { (frame.when(ending.finished_ms)) }
+                    dt { "Finished" } dd { (frame.time_with_age(ending.finished_ms)) }
                     @if let Some(code) = ending.exit_code { dt { "Exit code" } dd { (code) } }
                 }
                 @if let Some(ms) = duration { dt { "Duration" } dd { (roughly(ms)) } }
@@ -282,10 +288,10 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                     dt { "Worker" } dd { (to_worker(frame, &run.worker)) }
                     dt { "Fencing token" } dd { (number(run.fence.0)) }
                 }
-                @if job.status == Status::Running { (lease(seen, frame, job)) }
-                (usage(seen, job))
+                @if job.status == Status::Running { (lease_facts(seen, frame, job)) }
+                (usage_facts(seen, job))
                 @if interrupted > 0 {
-                    dt { "Interrupted" } dd { (count(interrupted.into(), "time", "times")) }
+                    dt { "Interrupted" } dd { (format_count(interrupted.into(), "time", "times")) }
                 }
                 @if let Some(note) = note.filter(|_| job.status == Status::Completed) {
                     dt { "Note" } dd { (note) }
@@ -296,7 +302,7 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Renders what a job holds, and what its attempts have used.
-fn usage(seen: &Seen<'_>, job: &Job) -> Markup {
+fn usage_facts(seen: &PageState<'_>, job: &Job) -> Markup {
     let grant = seen.machine.allocations().grant_of(job.id).map(|grant| &grant.resources);
     let past = job.extra.iter().flat_map(|extra| &extra.past).rev();
     let earlier = past.filter(|past| Some(past.fence) != job.fence());
@@ -316,19 +322,19 @@ fn usage(seen: &Seen<'_>, job: &Job) -> Markup {
 }
 
 /// Renders the facts about a running attempt's lease.
-fn lease(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+fn lease_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let lease = seen.machine.lease_of(job.id);
     html! {
         dt { "Lease" } dd { (format_ms(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
         @if let Some((since, until)) = lease.and_then(|it| it.detached_ms.zip(it.expires_ms)) {
-            dt { "Contact lost" } dd { (frame.when(since)) }
-            dt { "Lease expires" } dd { (frame.when(until)) }
+            dt { "Contact lost" } dd { (frame.time_with_age(since)) }
+            dt { "Lease expires" } dd { (frame.time_with_age(until)) }
         }
     }
 }
 
 /// Renders the facts that say where a job belongs.
-fn origin(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+fn origin_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let options = job.options();
     html! {
         dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
@@ -341,7 +347,7 @@ fn origin(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                 @if seen.machine.crons().get(&cron.name).is_some() { (to_cron(frame, &cron.name)) }
                 @else { (cron.name) span .dim { " (deleted)" } }
             }
-            dt { "Scheduled for" } dd { (frame.clock(cron.slot_ms)) }
+            dt { "Scheduled for" } dd { (frame.clock_time(cron.slot_ms)) }
             @if let Some(failed) = cron.failed_job {
                 dt { "On failure of" } dd { (to_job(frame, failed)) }
             }

@@ -15,7 +15,7 @@ pub(super) fn section(frame: &Frame, id: JobId, checkpoints: &[Checkpoint]) -> M
                 h2 { "Steps and cursors" }
                 span .dim { (checkpoints.len()) " saved" }
                 @if frame.is_live() { div .actions {
-                    a .button .small href={ (frame.up) "api/v1/jobs/" (id) "/checkpoints" }
+                    a .button .small href={ (frame.root_path) "api/v1/jobs/" (id) "/checkpoints" }
                         download={ (id) ".json" } { "Download values" }
                 } }
             }
@@ -42,7 +42,7 @@ fn row(frame: &Frame, saved: &Checkpoint) -> Markup {
             td .nowrap {
                 @if saved.kind == CheckpointKind::Step { "Step" } @else { "Cursor" }
             }
-            td .nowrap { (frame.when(saved.saved_ms)) }
+            td .nowrap { (frame.time_with_age(saved.saved_ms)) }
             td .end data-label="duration" { @if let Some(ms) = saved.duration_ms { (roughly(ms)) } }
             td .end data-label="attempt" { (saved.attempt) }
         }

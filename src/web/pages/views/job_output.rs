@@ -13,7 +13,7 @@ use crate::jobs::output_layout::Stream;
 use crate::queue::job::{Job, Kind};
 use crate::types::JobId;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::widgets::display::size;
+use crate::web::pages::widgets::display::format_size;
 use crate::web::pages::widgets::{ansi, body};
 use crate::web::request::Call;
 
@@ -74,11 +74,12 @@ pub(super) fn section(
     let is_task = job.kind == Kind::Payload && body::task_name(job.options()).is_some();
     let has_result = is_task && job.status == Status::Completed;
     if let Some(view) = has_result.then(|| job.with_output(job.view_here(false))).flatten() {
-        let url = format!("{}api/v1/jobs/{}/result?partial=true", frame.up, job.id);
+        let url = format!("{}api/v1/jobs/{}/result?partial=true", frame.root_path, job.id);
         let url = frame.is_live().then_some(url.as_str());
         let log = view.layout.only(Stream::Stderr, &view.output);
         let is_cut = view.layout.has_gap(Stream::Stderr);
-        let shown = Shown { title: "Log", bytes: &log, is_cut, absence: "Nothing was logged." };
+        let shown =
+            OutputBox { title: "Log", bytes: &log, is_cut, placeholder: "Nothing was logged." };
         return html! {
             (body::data_section("result", "Result", &view.stdout(), url))
             @if view.is_stdout_cut() { p .notice { "The result was truncated." } }
@@ -86,7 +87,7 @@ pub(super) fn section(
         };
     }
     let kept = job.kept_output().map(|kept| (kept.read(), kept.is_cut));
-    let (bytes, is_cut, absence) = match (&kept, &job.ending, live) {
+    let (bytes, is_cut, placeholder) = match (&kept, &job.ending, live) {
         (Some((Some(bytes), is_cut)), ..) => (&**bytes, *is_cut, NOT_KEPT),
         (Some((None, _)), ..) => {
             (&[][..], false, "The output cannot be read from this node's disk.")
@@ -99,31 +100,31 @@ pub(super) fn section(
         }
         (None, None, None) => (&[][..], false, "No output yet."),
         (None, None, Some(live)) => {
-            let absence = match (live.is_deferred, live.is_current) {
+            let placeholder = match (live.is_deferred, live.is_current) {
                 _ if is_detached => "There is no live output while the worker is out of contact.",
                 (true, _) => "This worker reports its output when the job finishes.",
                 (false, true) => "No output yet.",
                 (false, false) => "The node that runs this job is not responding.",
             };
-            (live.bytes.as_slice(), live.is_cut, absence)
+            (live.bytes.as_slice(), live.is_cut, placeholder)
         }
     };
     let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
     let title = if is_task { "Log" } else { "Output" };
-    render(frame, job, &Shown { title, bytes, is_cut, absence }, is_behind)
+    render(frame, job, &OutputBox { title, bytes, is_cut, placeholder }, is_behind)
 }
 
 /// The contents of the box.
-struct Shown<'a> {
+struct OutputBox<'a> {
     title: &'a str,
     bytes: &'a [u8],
     is_cut: bool,
     /// The text that replaces empty `bytes`.
-    absence: &'a str,
+    placeholder: &'a str,
 }
 
-fn render(frame: &Frame, job: &Job, shown: &Shown<'_>, is_behind: bool) -> Markup {
-    let Shown { title, bytes, is_cut, absence } = *shown;
+fn render(frame: &Frame, job: &Job, shown: &OutputBox<'_>, is_behind: bool) -> Markup {
+    let OutputBox { title, bytes, is_cut, placeholder } = *shown;
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
@@ -141,25 +142,28 @@ fn render(frame: &Frame, job: &Job, shown: &Shown<'_>, is_behind: bool) -> Marku
                         @if is_partial { "Copy this part" } @else { "Copy" }
                     }
                     @if frame.is_live() {
-                        a .button .small href={ (frame.up) "api/v1/jobs/" (job.id) "/output" }
+                        a .button .small
+                            href={ (frame.root_path) "api/v1/jobs/" (job.id) "/output" }
                             download={ (job.id) ".txt" } { "Download" }
                         @if has_file {
                             a .button .small download={ (job.id) ".log" }
-                                href={ (frame.up) "api/v1/jobs/" (job.id) "/output?full=true" }
+                                href={ (frame.root_path) "api/v1/jobs/" (job.id) "/output?full=true" }
                                 { "Download full output" }
                         }
                     }
                 } }
             }
-            @if shown.is_empty() { p .empty { (absence) } } @else {
+            @if shown.is_empty() { p .empty { (placeholder) } } @else {
                 @if is_partial { p .notice {
                     @if start > 0 {
-                        "Showing the last " (size(shown.len() as u64)) " of "
-                        (size(bytes.len() as u64)) ". "
+                        "Showing the last " (format_size(shown.len() as u64)) " of "
+                        (format_size(bytes.len() as u64)) ". "
                     }
-                    @if is_cut { "The output is truncated to " (size(bytes.len() as u64)) "." }
+                    @if is_cut {
+                        "The output is truncated to " (format_size(bytes.len() as u64)) "."
+                    }
                     @if let Some(length) = length.filter(|_| is_cut) {
-                        " The job printed " (size(length)) "."
+                        " The job printed " (format_size(length)) "."
                     }
                 } }
                 @if is_behind { p .notice { "The latest output could not be fetched in time." } }

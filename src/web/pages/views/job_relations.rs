@@ -3,10 +3,10 @@
 use maud::{Markup, html};
 
 use crate::queue::job::Job;
-use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::search::related;
+use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::search::find_related;
 use crate::web::pages::widgets::body::describe_input;
-use crate::web::pages::widgets::display::count;
+use crate::web::pages::widgets::display::format_count;
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::job_url;
 
@@ -14,7 +14,7 @@ use crate::web::pages::widgets::links::job_url;
 const DEPENDENTS_MAX: usize = 50;
 
 /// Says where the argument of a task in a chain or fan-in comes from.
-pub(super) fn input(frame: &Frame, job: &Job) -> Markup {
+pub(super) fn input_note(frame: &Frame, job: &Job) -> Markup {
     let url = match (job.members(), job.options().after.as_slice()) {
         (Some(_), _) => frame.link(&format!("batches/{}", job.id)),
         (None, [only]) => job_url(frame, *only),
@@ -30,7 +30,7 @@ pub(super) fn input(frame: &Frame, job: &Job) -> Markup {
     }
 }
 
-pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn prerequisites(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let ids = &job.options().after;
     let jobs: Vec<&Job> =
         ids.in_order().filter_map(|id| seen.machine.job(id)).map(|it| &**it).collect();
@@ -42,7 +42,8 @@ pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup
                 @if !jobs.is_empty() { (job_table::table(frame, &jobs)) }
                 @if purged > 0 {
                     p .note {
-                        (count(purged, "prerequisite has", "prerequisites have")) " been purged."
+                        (format_count(purged, "prerequisite has", "prerequisites have"))
+                        " been purged."
                     }
                 }
             }
@@ -50,9 +51,9 @@ pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup
     }
 }
 
-pub(super) fn dependents(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn dependents(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let waits_for_job = |other: &Job| other.options().after.contains(job.id);
-    let found = related(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
+    let found = find_related(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
     html! {
         @if !found.jobs.is_empty() {
             section #dependents {

@@ -7,7 +7,7 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::types::JobId;
 use crate::web::pages::actions::{Operation, required_right};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw, error_page_with};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, error_page_with, render_page};
 use crate::web::pages::search::{Count, FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::Equivalent;
@@ -30,13 +30,13 @@ const MORE_FILTERS: [(&str, &str, &str); 7] = [
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     if let Some(text) = call.query.text("find")? {
-        return find(&mut call, text.trim()).await;
+        return redirect_search(&mut call, text.trim()).await;
     }
     let (frame, terms) = (Frame::new(&call), Terms::peek(&call.query, &FILTER_NAMES));
     match JobFilter::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
-            draw(call, Tab::Jobs, move |seen, frame| {
-                match seen.machine.cursor_fault(&filter.base) {
+            render_page(call, Tab::Jobs, move |seen, frame| {
+                match seen.machine.cursor_error(&filter.base) {
                     Some(fault) => Err(Refusal::not_found(fault)),
                     None => Ok(content(seen, frame, &filter)),
                 }
@@ -49,7 +49,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
 
 /// Redirects from the search box. An id or id prefix opens that job. Words such as `queue:mail
 /// status:failed` are filters, and the rest is search text.
-async fn find(call: &mut Call, typed: &str) -> Result<Response, Refusal> {
+async fn redirect_search(call: &mut Call, typed: &str) -> Result<Response, Refusal> {
     // A shortened id, as the pages show it, or a prefix.
     let (first, last) = typed.split_once('\u{2026}').unwrap_or((typed, ""));
     let (first, last) = (first.to_owned(), last.to_owned());
@@ -72,8 +72,8 @@ fn search_terms(typed: &str) -> Terms {
         });
         match name {
             "text" => text.push(value),
-            "task" => terms = terms.and("meta", format!("{TASK}={value}")),
-            _ => terms = terms.and(name, value),
+            "task" => terms = terms.with_added("meta", format!("{TASK}={value}")),
+            _ => terms = terms.with_added(name, value),
         }
         rest = after.trim_start();
     }
@@ -93,14 +93,14 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
+fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
     let queue = filter.base.queue.as_ref();
     let counts = filter.is_countable().then(|| StateCounts::new(seen.machine, queue));
-    let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.of(state));
+    let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
     let found = filter.page(seen.machine, total);
     let by_state = match &counts {
-        Some(counts) => State::ALL.map(|state| counts.of(state)),
+        Some(counts) => State::ALL.map(|state| counts.count(state)),
         None => filter.counts(seen.machine),
     };
     let all = counts.as_ref().map_or_else(
@@ -125,10 +125,10 @@ fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
             }
         }
         (filter_form(frame, &filter.terms, false))
-        (chips(frame, filter))
+        (filter_chips(frame, filter))
         div #list { (list(frame, filter, &found)) }
         (paging(frame, filter, &found))
-        (equivalent(frame, filter))
+        (equivalent_commands(frame, filter))
     };
     let title = filter.state.map_or_else(|| "Jobs".into(), |it| format!("{} jobs", it.label()));
     Content::live(title, body)
@@ -188,7 +188,7 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
 }
 
 /// Renders the active filters that no tab shows, each as a link that removes it.
-fn chips(frame: &Frame, filter: &JobFilter) -> Markup {
+fn filter_chips(frame: &Frame, filter: &JobFilter) -> Markup {
     let shown =
         filter.terms.pairs().filter(|(name, _)| *name != "status" || filter.state.is_none());
     let time = |name: &str| match name {
@@ -202,7 +202,7 @@ fn chips(frame: &Frame, filter: &JobFilter) -> Markup {
                 title="Remove this filter" {
                 (name) ": "
                 @if let Some(at) = time(name) {
-                    (frame.clock(at)) " " (frame.zone.format(at, "%Z"))
+                    (frame.clock_time(at)) " " (frame.zone.format(at, "%Z"))
                 }
                 @else { (value) }
                 " \u{d7}"
@@ -289,7 +289,7 @@ fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
     }
 }
 
-fn equivalent(frame: &Frame, filter: &JobFilter) -> Markup {
+fn equivalent_commands(frame: &Frame, filter: &JobFilter) -> Markup {
     let mut terms = filter.absolute_terms().without("cause");
     if let Some(status) = filter.base.status {
         terms = terms.with("status", status.as_str());

@@ -13,17 +13,17 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Index, JobId, QueueName};
-use crate::web::pages::layout::{Content, Frame, Tab, draw, error_page_with};
+use crate::web::pages::layout::{Content, Frame, Tab, error_page_with, render_page};
 use crate::web::pages::search::Terms;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
-use crate::web::pages::widgets::display::{badge, sentence};
+use crate::web::pages::widgets::display::{badge, capitalize};
 use crate::web::pages::widgets::links::{to_job, to_queue, to_worker};
 use crate::web::request::{Call, applied};
 use crate::web::response::misplaced;
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch, Watched};
 
 /// Events per page when no start position is given.
-const SHOWN: usize = 200;
+const PAGE_SIZE: usize = 200;
 
 /// Maximum events per page from a start position. The script requests the rest.
 const SHOWN_MAX: usize = 5000;
@@ -65,16 +65,19 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let list = match from {
         Some(from) => match read(&call, &watch, from, until, Keep::First).await {
             Err(refusal) if refusal.code == Code::FailedPrecondition => {
-                List { is_gap: true, ..newest(&call, &watch, until).await? }
+                List { is_gap: true, ..read_newest(&call, &watch, until).await? }
             }
             list => list?,
         },
-        None => newest(&call, &watch, until).await?,
+        None => read_newest(&call, &watch, until).await?,
     };
-    draw(call, Tab::Log, move |_, frame| Ok(Content::live("Log", body(frame, &list, &terms)))).await
+    render_page(call, Tab::Log, move |_, frame| {
+        Ok(Content::live("Log", body(frame, &list, &terms)))
+    })
+    .await
 }
 
-async fn ask(call: &Call, watch: Watch) -> Result<Watched, Refusal> {
+async fn poll_watch(call: &Call, watch: Watch) -> Result<Watched, Refusal> {
     let Reply::Watched(watched) =
         replica_queries::reply(&call.ctx, Request::Watch(watch), Duration::ZERO).await?
     else {
@@ -96,12 +99,12 @@ async fn read(
     let mut list = List { events: VecDeque::new(), from, next: from, is_cut: false, is_gap: false };
     for _ in 0..REQUESTS_MAX {
         let asked = Watch { after: Some(list.next), ..watch.clone() };
-        let Watched { events, next } = ask(call, asked).await?;
+        let Watched { events, next } = poll_watch(call, asked).await?;
         let is_last = next == list.next || next.index > end;
         list.next = next;
         list.events.extend(events.into_iter().filter(is_included));
         if keep == Keep::Last {
-            list.cut();
+            list.keep_newest();
         }
         if is_last || list.events.len() >= SHOWN_MAX {
             break;
@@ -113,10 +116,10 @@ async fn read(
 impl List {
     /// Keeps only the newest events. The events of the last entry are all kept, even if they
     /// overflow the page.
-    fn cut(&mut self) {
+    fn keep_newest(&mut self) {
         let last = self.events.back().map(|event| event.position.index);
         let is_alone = |event: &Event| Some(event.position.index) == last;
-        while self.events.len() > SHOWN && !self.events.front().is_some_and(is_alone) {
+        while self.events.len() > PAGE_SIZE && !self.events.front().is_some_and(is_alone) {
             let first = self.events.pop_front();
             self.is_cut = true;
             self.from = first.map_or(self.from, |event| event.position);
@@ -125,19 +128,21 @@ impl List {
 }
 
 /// Reads the newest events up to `until`. Extends the range backward until enough events are found.
-async fn newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result<List, Refusal> {
+async fn read_newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result<List, Refusal> {
     let end = until.unwrap_or_else(|| applied(&call.ctx));
     // Start small, because one entry can have a thousand events.
     let mut back: u64 = 4;
     loop {
         let start = Position::before(Index(end.0.saturating_sub(back) + 1));
         match read(call, watch, start, until, Keep::Last).await {
-            Ok(list) if list.events.len() >= SHOWN || start.index <= Index(1) => return Ok(list),
+            Ok(list) if list.events.len() >= PAGE_SIZE || start.index <= Index(1) => {
+                return Ok(list);
+            }
             Ok(_) => back = back.saturating_mul(8),
             // Those events are no longer retained, so start from the oldest.
             Err(refusal) if refusal.code == Code::FailedPrecondition => {
                 let oldest = Watch { oldest: true, ..watch.clone() };
-                let Watched { events, next } = ask(call, oldest).await?;
+                let Watched { events, next } = poll_watch(call, oldest).await?;
                 let from = events.first().map_or(next, |event| event.position);
                 let first =
                     events.into_iter().filter(|it| until.is_none_or(|at| it.position.index <= at));
@@ -145,7 +150,7 @@ async fn newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result<List
                 if !list.is_cut {
                     list.from = from;
                     first.rev().for_each(|event| list.events.push_front(event));
-                    list.cut();
+                    list.keep_newest();
                 }
                 return Ok(list);
             }
@@ -222,8 +227,8 @@ fn row(frame: &Frame, event: &Event) -> Markup {
                     (position)
                 }
             }
-            td .nowrap { (frame.clock(*now_ms)) }
-            td { (badge(tone, &sentence(&name.replace('_', " ")))) }
+            td .nowrap { (frame.clock_time(*now_ms)) }
+            td { (badge(tone, &capitalize(&name.replace('_', " ")))) }
             td .nowrap { @if let Some(job) = job { (to_job(frame, *job)) } }
             td .nowrap { @if let Some(queue) = queue { (to_queue(frame, queue)) } }
             td .nowrap { @if let Some(worker) = worker { (to_worker(frame, worker)) } }

@@ -7,7 +7,7 @@ use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
-use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::widgets::body::describe_input;
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
@@ -16,7 +16,7 @@ use crate::wire::message::Refusal;
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let like: Option<JobId> = call.query.get("like")?;
-    draw(call, Tab::Jobs, move |seen, frame| {
+    render_page(call, Tab::Jobs, move |seen, frame| {
         frame.require(Right::Submit)?;
         let Some(id) = like else { return Ok(content(frame, None)) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
@@ -45,12 +45,12 @@ fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
     let body = html! {
         (breadcrumb(frame, "jobs", "Jobs", title))
         div .title { h1 { (title) } }
-        form .card .fields .narrow method="post" action={ (frame.up) "do" } {
+        form .card .fields .narrow method="post" action={ (frame.root_path) "do" } {
             input type="hidden" name="do" value="submit";
             @if let Some((id, template)) = original {
                 input type="hidden" name="like" value=(id);
                 p .wide { "This submits a new job, based on job " (to_job(frame, id)) "." }
-                (not_copied(template.options))
+                (uncopied_options(template.options))
             }
             (job_fields::render(frame, original.map(|(_, template)| template)))
             p .form-error .wide role="alert" {}
@@ -64,7 +64,7 @@ fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
 }
 
 /// Lists the options that a copy does not inherit.
-fn not_copied(options: &Options) -> Markup {
+fn uncopied_options(options: &Options) -> Markup {
     let omitted = [
         (!options.after.is_empty(), "its prerequisites (after)"),
         (options.batch.is_some(), "its batch (in-batch)"),

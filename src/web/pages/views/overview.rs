@@ -9,12 +9,12 @@ use crate::collections;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::web::pages::charts::{BacklogHistory, Charts};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, Warning, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, Warning, render_page};
 use crate::web::pages::search::StateCounts;
 use crate::web::pages::views::certificates;
 use crate::web::pages::views::health::{self, Finding};
 use crate::web::pages::widgets::copy_commands::{base_url, snippet};
-use crate::web::pages::widgets::display::{count, number};
+use crate::web::pages::widgets::display::{format_count, number};
 use crate::web::pages::widgets::{queue_table, states};
 use crate::web::request::Call;
 use crate::wire::health::{Health, kinds};
@@ -37,15 +37,15 @@ pub(crate) async fn page(
     let Health { status, findings: of_nodes } = call.site.health(&call.ctx).await?;
     let expiring = certificates::findings(&call.ctx, &status).await;
     let is_in_sync = !of_nodes.iter().any(|it| it.is_problem || OUT_OF_SYNC.contains(&&*it.kind));
-    draw(call, Tab::Overview, move |seen, frame| {
+    render_page(call, Tab::Overview, move |seen, frame| {
         let mut findings = Vec::new();
         if frame.is_live() {
-            findings.extend(health::nodes(&of_nodes).into_iter().chain(expiring));
+            findings.extend(health::node_findings(&of_nodes).into_iter().chain(expiring));
         }
-        findings.extend(health::work(seen, frame));
+        findings.extend(health::work_findings(seen, frame));
         let body = html! {
             h1 .sr { "Overview" }
-            (verdict(seen, frame, (&status, is_in_sync), &findings))
+            (health_summary(seen, frame, (&status, is_in_sync), &findings))
             @if seen.machine.queues().next().is_none() { (getting_started(frame)) } @else {
                 (states::tiles(frame, &StateCounts::new(seen.machine, None), None))
                 (charts.render(seen, frame, None))
@@ -57,26 +57,26 @@ pub(crate) async fn page(
     .await
 }
 
-fn verdict(
-    seen: &Seen<'_>,
+fn health_summary(
+    seen: &PageState<'_>,
     frame: &Frame,
     (status, is_in_sync): (&ClusterStatus, bool),
     findings: &[Finding],
 ) -> Markup {
-    let problems = findings.iter().filter(|finding| finding.is_bad).count() as u64;
+    let problems = findings.iter().filter(|finding| finding.is_problem).count() as u64;
     let warnings = findings.len() as u64 - problems;
     let warning = frame.warning.filter(|_| frame.is_live());
     let (tone, headline) = match (warning, problems, warnings) {
         (Some(Warning::NoLeader { .. }), ..) => ("bad", "No leader".into()),
         (Some(Warning::Behind), ..) => ("bad", "This node is out of sync".into()),
         (None, 0, 0) => ("good", "Healthy".into()),
-        (None, 0, _) => ("warn", count(warnings, "warning", "warnings")),
+        (None, 0, _) => ("warn", format_count(warnings, "warning", "warnings")),
         (None, _, 0) => {
-            ("bad", count(problems, "problem needs attention", "problems need attention"))
+            ("bad", format_count(problems, "problem needs attention", "problems need attention"))
         }
         (None, ..) => {
-            let problems = count(problems, "problem", "problems");
-            ("bad", format!("{problems} and {}", count(warnings, "warning", "warnings")))
+            let problems = format_count(problems, "problem", "problems");
+            ("bad", format!("{problems} and {}", format_count(warnings, "warning", "warnings")))
         }
     };
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
@@ -93,7 +93,8 @@ fn verdict(
                     @if !frame.is_live() { span { "Node status is not recorded" } }
                     @else if status.from_leader {
                         a href=(frame.link("cluster")) {
-                            (alive) " of " (count(status.nodes.len() as u64, "node", "nodes")) " up"
+                            (alive) " of "
+                            (format_count(status.nodes.len() as u64, "node", "nodes")) " up"
                         }
                         @if let Some(leader) = status.leader { span { "Leader: node " (leader) } }
                         @if is_in_sync { span { "Replicas in sync" } }
@@ -101,7 +102,7 @@ fn verdict(
                     @if warning.is_none() {
                         a href=(frame.link("workers")) {
                             (number(busy)) " of "
-                            (count(counts.slots_live, "slot", "slots")) " busy"
+                            (format_count(counts.slots_live, "slot", "slots")) " busy"
                         }
                     }
                 }
@@ -111,7 +112,7 @@ fn verdict(
     }
 }
 
-fn queues(seen: &Seen<'_>, frame: &Frame) -> Markup {
+fn queues(seen: &PageState<'_>, frame: &Frame) -> Markup {
     let mut rest = seen.machine.queues();
     let mut busiest: Vec<_> = rest.by_ref().take(QUEUES_RANKED_MAX).collect();
     let has_more = busiest.len() > QUEUES_SHOWN;

@@ -9,10 +9,10 @@ use crate::net::http::messages::Response;
 use crate::queue::query::list::Filter;
 use crate::types::QueueName;
 use crate::web::pages::charts::{BacklogHistory, Charts};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::{JobFilter, StateCounts, Terms};
 use crate::web::pages::views::{failed, health, queue_groups, queue_limits};
-use crate::web::pages::widgets::buttons::confirmed;
+use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::links::{breadcrumb, list_url};
 use crate::web::pages::widgets::queue_table::{pause_or_resume, rule_badges};
 use crate::web::pages::widgets::{job_table, states};
@@ -28,7 +28,7 @@ pub(crate) async fn page(
     backlog: Arc<BacklogHistory>,
 ) -> Result<Response, Refusal> {
     let charts = Charts::new(&mut call, backlog)?;
-    draw(call, Tab::Queues, move |seen, frame| {
+    render_page(call, Tab::Queues, move |seen, frame| {
         let rules = seen.machine.rules(&name).copied().unwrap_or_default();
         let counts = StateCounts::new(seen.machine, Some(&name));
         let has_failures = seen.machine.count(Status::Failed, Some(&name)) > 0;
@@ -40,11 +40,11 @@ pub(crate) async fn page(
                 div .actions {
                     (pause_or_resume(frame, &name, &rules))
                     @if rules.draining_ms.is_none() {
-                        (confirmed(frame, "Drain", "drain", &[("queue", name.as_str())]))
+                        (confirm_button(frame, "Drain", "drain", &[("queue", name.as_str())]))
                     }
                 }
             }
-            (health::list(health::stuck(seen, frame, &name).as_slice()))
+            (health::list(health::stuck_queue_finding(seen, frame, &name).as_slice()))
             (states::tiles(frame, &counts, Some(&name)))
             (queue_groups::section(seen, frame, &name))
             (queue_limits::section(frame, &name, &rules))
@@ -57,7 +57,7 @@ pub(crate) async fn page(
     .await
 }
 
-fn newest_jobs(seen: &Seen<'_>, frame: &Frame, name: &QueueName, total: u64) -> Markup {
+fn newest_jobs(seen: &PageState<'_>, frame: &Frame, name: &QueueName, total: u64) -> Markup {
     let base =
         Filter { queue: Some(name.clone()), newest: true, limit: JOBS_SHOWN, ..Filter::default() };
     let found = JobFilter::from(base).page(seen.machine, Some(total));

@@ -5,13 +5,13 @@ use maud::{Markup, html};
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::types::QueueName;
-use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::widgets::display::{badge, count, meter, number};
+use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::widgets::display::{badge, format_count, meter, number};
 use crate::web::pages::widgets::links::{group_terms, list_url, to_group};
 
 const GROUPS_SHOWN: usize = 10;
 
-pub(super) fn section(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Markup {
+pub(super) fn section(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) -> Markup {
     let groups = seen.machine.groups(queue, GROUPS_SHOWN);
     let pending = seen.machine.count(Status::Pending, Some(queue));
     html! {
@@ -19,7 +19,7 @@ pub(super) fn section(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Mark
             section #groups {
                 div .title {
                     h2 { "Busiest groups" }
-                    span .dim { (count(groups.count, "active group", "active groups")) }
+                    span .dim { (format_count(groups.count, "active group", "active groups")) }
                 }
                 div .table { table .cards {
                     thead { tr {
@@ -64,11 +64,11 @@ fn row(
             (cell("running", group.running))
             td data-label="limited by" {
                 @if let Some(until) = group.held_until_ms {
-                    (badge("warn", "On hold")) " until " (frame.when(until))
+                    (badge("warn", "On hold")) " until " (frame.time_with_age(until))
                 } @else if is_at_limit {
                     "Concurrency per group"
                 } @else if let Some(next) = group.next_start_ms {
-                    "Rate per group, next start " (frame.ago(next))
+                    "Rate per group, next start " (frame.relative_time(next))
                 }
             }
         }

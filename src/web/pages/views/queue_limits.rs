@@ -6,7 +6,7 @@ use crate::jobs::access::Right;
 use crate::queue::queues::Rules;
 use crate::types::QueueName;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::widgets::buttons::{button, confirmed};
+use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUP_LIMIT: &str = "group-limit";
@@ -14,7 +14,7 @@ const GROUP_LIMIT: &str = "group-limit";
 pub(super) fn section(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
     let (queue, per_group) = (("queue", name.as_str()), rules.per_group);
     let remove = |action: &str| match action {
-        GROUP_LIMIT => confirmed(frame, "Remove", "remove-group-limit", &[queue]),
+        GROUP_LIMIT => confirm_button(frame, "Remove", "remove-group-limit", &[queue]),
         _ => button(frame, "Remove", action, &[queue, ("value", "none")]),
     };
     let rule = |action: &str, label: &str, placeholder: &str, value: Option<String>| {
@@ -22,7 +22,7 @@ pub(super) fn section(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup 
             div data-key=(action) {
                 p { span .dim { (label) } " " strong { (value.as_deref().unwrap_or("none")) } }
                 @if frame.allows(Right::Admin) { div .inline {
-                    form .inline method="post" action={ (frame.up) "do" } data-key="set" {
+                    form .inline method="post" action={ (frame.root_path) "do" } data-key="set" {
                         input type="hidden" name="queue" value=(name);
                         input name="value" size="10" placeholder=(placeholder) required
                             aria-label=(label) autocomplete="off";

@@ -4,20 +4,20 @@ use maud::html;
 
 use crate::net::http::messages::Response;
 use crate::types::QueueName;
-use crate::web::pages::layout::{Content, Tab, draw};
+use crate::web::pages::layout::{Content, Tab, render_page};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::queue_table;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// Queues per page.
-const SHOWN: usize = 200;
+const PAGE_SIZE: usize = 200;
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let after: Option<QueueName> = call.query.get("after")?;
-    draw(call, Tab::Queues, move |seen, frame| {
+    render_page(call, Tab::Queues, move |seen, frame| {
         let mut rest = seen.machine.queues_after(after.as_ref());
-        let queues: Vec<_> = rest.by_ref().take(SHOWN).collect();
+        let queues: Vec<_> = rest.by_ref().take(PAGE_SIZE).collect();
         let last = queues.last().map(|(name, _)| *name).filter(|_| rest.next().is_some());
         let body = html! {
             div .title { h1 { "Queues" } }

@@ -12,7 +12,7 @@ use crate::replica::rates::Rates;
 use crate::replica::task_rates::{DURATIONS_MAX, Period, TASKS_MAX, TaskEvents, TaskSeries};
 use crate::types::Millis;
 use crate::web::pages::charts::task_chart;
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::{list_url, task_terms, to_queue};
 use crate::web::request::Call;
@@ -47,14 +47,14 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     };
     let period = call.query.by("range", parse)?.unwrap_or(Period::HOUR);
     let started = call.ctx.shared.info.started;
-    draw(call, Tab::Tasks, move |seen, frame| {
+    render_page(call, Tab::Tasks, move |seen, frame| {
         Ok(Content::live("Tasks", body(seen, frame, period, started)))
     })
     .await
 }
 
 /// Returns the tasks that have stored jobs or events in the period, the busiest first.
-fn busiest<'a>(seen: &Seen<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
+fn busiest_tasks<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
     let (machine, rates) = (seen.machine, seen.rates.map(Rates::tasks));
     let stored = machine.tasks().take(EXAMINED_MAX).map(|(name, _)| name);
     let names = stored.chain(rates.into_iter().flat_map(|rates| rates.names())).collect_set();
@@ -71,8 +71,8 @@ fn busiest<'a>(seen: &Seen<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
 }
 
 /// `started` is when this node started.
-fn body(seen: &Seen<'_>, frame: &Frame, period: Period, started: Millis) -> Markup {
-    let mut tasks = busiest(seen, period, frame.now);
+fn body(seen: &PageState<'_>, frame: &Frame, period: Period, started: Millis) -> Markup {
+    let mut tasks = busiest_tasks(seen, period, frame.now);
     let (found, since) = (tasks.len(), period.start(frame.now));
     tasks.truncate(SHOWN_MAX);
     collections::sort_by_key(&mut tasks, |task| task.name);
@@ -80,7 +80,7 @@ fn body(seen: &Seen<'_>, frame: &Frame, period: Period, started: Millis) -> Mark
         div .title {
             h1 { "Tasks" }
             @if seen.rates.is_some() {
-                span .dim { "Counted by this node since " (frame.clock(since.max(started))) }
+                span .dim { "Counted by this node since " (frame.clock_time(since.max(started))) }
                 nav .segments .actions aria-label="Time range" { @for other in Period::ALL {
                     a href=(frame.link(&format!("tasks?range={}", other.name)))
                         aria-current=[(other == period).then_some("true")] { (other.name) }

@@ -8,15 +8,15 @@ use crate::jobs::reason::{DetailedExplanation, JobReason, worded_reason};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::types::JobId;
-use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::widgets::buttons::{button, confirmed};
-use crate::web::pages::widgets::display::count;
+use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::widgets::buttons::{button, confirm_button};
+use crate::web::pages::widgets::display::format_count;
 use crate::web::pages::widgets::links::{queue_path, to_job};
 
 /// Maximum workers that get a resume button.
 const RESUMABLE_MAX: usize = 6;
 
-pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(why) = seen.machine.explain(job.id) else { return html! {} };
     let why = why.advanced_to(frame.now);
     // Other parts of the page show where a job runs, its lease, and how it ended.
@@ -53,7 +53,7 @@ pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Turns the ids of other jobs in a reason's text into links.
-fn with_links(seen: &Seen<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
+fn with_links(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
     let is_other_job = |id: &JobId| *id != job.id && seen.machine.job(*id).is_some();
     html! { @for part in text.split_inclusive(' ') {
         @let word = part.trim_end_matches([' ', ',', '.']);
@@ -67,23 +67,27 @@ fn with_links(seen: &Seen<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
 pub(super) fn sentence(frame: &Frame, why: &DetailedExplanation, reason: &JobReason) -> Markup {
     match reason {
-        JobReason::Delayed { until_ms } => html! { "Scheduled for " (frame.when(*until_ms)) "." },
+        JobReason::Delayed { until_ms } => {
+            html! { "Scheduled for " (frame.time_with_age(*until_ms)) "." }
+        }
         JobReason::Retry { attempt, until_ms: Some(until), .. } => {
-            html! { "Attempt " (attempt) " is scheduled for " (frame.when(*until)) "." }
+            html! { "Attempt " (attempt) " is scheduled for " (frame.time_with_age(*until)) "." }
         }
         JobReason::Retry { attempt, .. } => html! { "Attempt " (attempt) " is due." },
         JobReason::Expires { until_ms } => {
-            html! { "Expires at " (frame.when(*until_ms)) " unless it starts before then." }
+            html! {
+                "Expires at " (frame.time_with_age(*until_ms)) " unless it starts before then."
+            }
         }
         JobReason::After { job, status, more, .. } => html! {
             "Waiting for job " (to_job(frame, *job))
             " (" (status.map_or("finished", Status::as_str)) ")"
-            @if *more > 0 { " and " (count(*more, "other job", "other jobs")) } "."
+            @if *more > 0 { " and " (format_count(*more, "other job", "other jobs")) } "."
             @if reason.needs_retry() { " Retry that job to continue." }
         },
         JobReason::Batch { open, submitted, is_closed } => html! {
             "Waiting for " a href=(frame.link(&format!("batches/{}", why.id))) { "its batch" } ": "
-            (open) " of " (count(*submitted, "job", "jobs")) " unfinished."
+            (open) " of " (format_count(*submitted, "job", "jobs")) " unfinished."
             @if !is_closed { " The batch is still open." }
         },
         JobReason::NoWorkerWithTags { missing, .. } if !missing.is_empty() => html! {
@@ -96,7 +100,7 @@ pub(super) fn sentence(frame: &Frame, why: &DetailedExplanation, reason: &JobRea
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no remedy")]
-fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Markup {
+fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Markup {
     let queue = ("queue", job.queue.as_str());
     match reason {
         JobReason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
@@ -107,13 +111,13 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Mark
             button(frame, "Remove rate limit", "rate", &[queue, ("value", "none")])
         }
         JobReason::Batch { is_closed: false, .. } => {
-            confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
+            confirm_button(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
         JobReason::Closed { .. } => resume_workers(seen, frame, job),
         JobReason::OutOfContact { .. } => html! {
             @if let Some(lease) = seen.machine.lease_of(job.id) {
                 @let target = [("worker", lease.worker.as_str())];
-                (confirmed(frame, "Forget worker", "forget-worker", &target))
+                (confirm_button(frame, "Forget worker", "forget-worker", &target))
             }
         },
         JobReason::GroupHeld { .. } => html! {
@@ -137,11 +141,11 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Mark
 }
 
 /// Renders resume buttons for suitable workers that are not accepting jobs.
-fn resume_workers(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+fn resume_workers(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let workers = seen.machine.workers().filter(|worker| {
         worker.state == WorkerState::Live
             && worker.intake != Intake::Open
-            && seen.machine.serves(worker, job)
+            && seen.machine.accepts_job(worker, job)
     });
     html! { @for worker in workers.take(RESUMABLE_MAX) {
         @let name = worker.id.as_str();

@@ -10,8 +10,8 @@ use crate::jobs::job::Serves;
 use crate::jobs::resources::Selection;
 use crate::net::http::messages::Response;
 use crate::queue::index::workers::{Worker, WorkerState};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::widgets::buttons::{button, confirmed};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{badge, hidden_heading, meter, number};
 use crate::web::pages::widgets::links::{to_queue, to_worker};
@@ -22,10 +22,11 @@ use crate::wire::message::Refusal;
 const SHOWN: usize = 500;
 
 pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    draw(call, Tab::Workers, |seen, frame| Ok(Content::live("Workers", body(seen, frame)))).await
+    render_page(call, Tab::Workers, |seen, frame| Ok(Content::live("Workers", body(seen, frame))))
+        .await
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
+fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
     let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
     let detached = detached_counts(seen.machine.lease_views());
     // Keep the order stable, because the rows have buttons.
@@ -121,13 +122,13 @@ fn row(
                 }
             } }
             td { @for tag in worker.tags.as_slice() { span .tag { (tag) } " " } }
-            td .end data-label="registered" { (frame.when(worker.registered_ms)) }
+            td .end data-label="registered" { (frame.time_with_age(worker.registered_ms)) }
             td .buttons {
                 @if is_live && worker.intake == Intake::Open {
                     (button(frame, "Quiet", "quiet", &target))
-                    (confirmed(frame, "Drain", "drain-worker", &target))
+                    (confirm_button(frame, "Drain", "drain-worker", &target))
                 } @else if is_live { (button(frame, "Resume", "resume-worker", &target)) }
-                @if detached > 0 { (confirmed(frame, "Forget", "forget-worker", &target)) }
+                @if detached > 0 { (confirm_button(frame, "Forget", "forget-worker", &target)) }
             }
         }
     }

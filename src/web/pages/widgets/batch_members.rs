@@ -7,9 +7,9 @@ use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::query::list::Filter;
 use crate::types::JobId;
-use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::layout::{Frame, PageState};
 use crate::web::pages::search::{Budget, JobFilter, Terms};
-use crate::web::pages::widgets::display::{count, jobs, number};
+use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::list_url;
 use crate::web::pages::widgets::states::stacked_bar;
@@ -33,7 +33,7 @@ pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) 
     html! {
         section #progress .card {
             div .title {
-                h2 { (number(finished)) " of " (count(total, one, many)) " finished" }
+                h2 { (number(finished)) " of " (format_count(total, one, many)) " finished" }
                 span .legend { @for (name, count) in parts {
                     span class=(name) { (number(count)) " " (name) }
                 } }
@@ -44,7 +44,7 @@ pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) 
 }
 
 pub(crate) fn members(
-    seen: &Seen<'_>,
+    seen: &PageState<'_>,
     frame: &Frame,
     id: JobId,
     counts: &Members,
@@ -74,9 +74,11 @@ pub(crate) fn members(
             @if !shown.is_empty() { (job_table::table(frame, &shown)) }
             @else if !is_cut { p .empty { "No jobs." } }
             @if is_cut {
-                p .note { "Showing " (shown.len()) " of " (jobs(counts.submitted())) "." }
+                p .note {
+                    "Showing " (shown.len()) " of " (format_job_count(counts.submitted())) "."
+                }
             } @else if purged > 0 {
-                p .note { "Purged and not shown: " (jobs(purged)) "." }
+                p .note { "Purged and not shown: " (format_job_count(purged)) "." }
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::format::display::{command_line, quote};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::queue::job::{Job, Kind};
-use crate::web::pages::widgets::display::{jobs, number, size};
+use crate::web::pages::widgets::display::{format_job_count, format_size, number};
 
 /// The metadata entry in which the task libraries store a task's name.
 pub(crate) const TASK: &str = "task";
@@ -59,7 +59,7 @@ pub(crate) fn describe_input(job: &Job) -> Option<String> {
     let members = job.members().map_or(0, |members| members.submitted());
     Some(match job.options().after.as_slice().len() as u64 + members {
         1 => "result of the previous job".into(),
-        inputs => format!("results of {}", jobs(inputs)),
+        inputs => format!("results of {}", format_job_count(inputs)),
     })
 }
 
@@ -92,7 +92,7 @@ fn preview(kind: Kind, start: &[u8], len: usize) -> String {
         }
         Kind::Payload if len == 0 => return "(empty payload)".into(),
         Kind::Payload if text.contains([char::REPLACEMENT_CHARACTER, '\0']) => {
-            return format!("(binary payload, {})", size(len as u64));
+            return format!("(binary payload, {})", format_size(len as u64));
         }
         Kind::Payload => text.into(),
     };
@@ -121,7 +121,7 @@ pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str
         Ok(text) => {
             let start = text.get(..text.floor_char_boundary(SHOWN_BYTES_MAX)).unwrap_or_default();
             let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
-            (if is_json { indented(start) } else { start.into() }, start.len(), text.len())
+            (if is_json { indent_json(start) } else { start.into() }, start.len(), text.len())
         }
         Err(bytes) => (hex(bytes), bytes.len().min(HEX_BYTES), bytes.len()),
     };
@@ -129,7 +129,7 @@ pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str
         section id=(id) {
             div .title {
                 h2 { (title) }
-                span .dim { (size(len as u64)) @if text.is_err() { ", binary" } }
+                span .dim { (format_size(len as u64)) @if text.is_err() { ", binary" } }
                 @if let Some(url) = url { div .actions {
                     @if text.is_ok() {
                         button .script .small type="button" data-copy-url=(url) { "Copy" }
@@ -155,7 +155,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Indents JSON, or the start of it. A parser would reorder keys and round numbers.
-fn indented(json: &str) -> String {
+fn indent_json(json: &str) -> String {
     let mut text = String::new();
     let (mut depth, mut in_string, mut is_escaped, mut last) = (0_usize, false, false, ' ');
     for c in json.chars() {
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn indenting_changes_only_the_white_space_between_values() {
         assert_eq!(
-            indented(r#"{"b": [1.10,{}],"a":"x\\\", {"}"#),
+            indent_json(r#"{"b": [1.10,{}],"a":"x\\\", {"}"#),
             "{\n  \"b\": [\n    1.10,\n    {}\n  ],\n  \"a\": \"x\\\\\\\", {\"\n}"
         );
     }

@@ -13,12 +13,22 @@ pub(crate) fn button(frame: &Frame, label: &str, action: &str, fields: Fields<'_
 }
 
 /// Like [`button`], for the most likely action of a page.
-pub(crate) fn primary(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+pub(crate) fn primary_button(
+    frame: &Frame,
+    label: &str,
+    action: &str,
+    fields: Fields<'_>,
+) -> Markup {
     form(frame, action, fields, &html! { button .primary name="do" value=(action) { (label) } })
 }
 
 /// Renders a button that asks for confirmation first.
-pub(crate) fn confirmed(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+pub(crate) fn confirm_button(
+    frame: &Frame,
+    label: &str,
+    action: &str,
+    fields: Fields<'_>,
+) -> Markup {
     let is_destructive =
         matches!(action, "cancel" | CANCEL_WORKFLOW | "purge" | "remove-cron" | "forget-worker");
     let button = html! {
@@ -27,8 +37,8 @@ pub(crate) fn confirmed(frame: &Frame, label: &str, action: &str, fields: Fields
     form(frame, action, fields, &button)
 }
 
-/// Like [`confirmed`], for the most likely action of a page.
-pub(crate) fn confirmed_primary(
+/// Like [`confirm_button`], for the most likely action of a page.
+pub(crate) fn primary_confirm_button(
     frame: &Frame,
     label: &str,
     action: &str,
@@ -42,7 +52,8 @@ fn form(frame: &Frame, action: &str, fields: Fields<'_>, button: &Markup) -> Mar
     let target = fields.first().map(|(_, value)| *value).unwrap_or_default();
     html! {
         @if frame.allows(required_right(action)) {
-            form .act method="post" action={ (frame.up) "do" } data-key={ (action) " " (target) } {
+            form .act method="post" action={ (frame.root_path) "do" }
+                data-key={ (action) " " (target) } {
                 @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
                 (button)
             }

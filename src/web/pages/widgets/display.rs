@@ -2,21 +2,21 @@
 
 use maud::{Markup, html};
 
-pub(crate) use crate::format::display::grouped as number;
+pub(crate) use crate::format::display::with_thousands_separators as number;
 use crate::jobs::reason::roughly;
 use crate::types::JobId;
 
 /// Formats `1 job`, `2 jobs`.
-pub(crate) fn count(count: u64, one: &str, many: &str) -> String {
+pub(crate) fn format_count(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", number(count), if count == 1 { one } else { many })
 }
 
-pub(crate) fn jobs(jobs: u64) -> String {
-    count(jobs, "job", "jobs")
+pub(crate) fn format_job_count(jobs: u64) -> String {
+    format_count(jobs, "job", "jobs")
 }
 
 /// Formats an age coarsely, so that it does not change with every reload.
-pub(crate) fn age(ms: u64) -> String {
+pub(crate) fn format_age(ms: u64) -> String {
     match ms {
         0..60_000 => format!("{}s", ms / 1000),
         60_000..3_600_000 => format!("{}m", ms / 60_000),
@@ -24,7 +24,7 @@ pub(crate) fn age(ms: u64) -> String {
     }
 }
 
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     match bytes {
         0..1024 => format!("{bytes} B"),
         1024..1_048_576 => format!("{} KiB", number(bytes >> 10)),
@@ -34,7 +34,7 @@ pub(crate) fn size(bytes: u64) -> String {
 }
 
 /// Capitalizes an error message, unless it starts with a name such as `queue=x` or `retries:`.
-pub(crate) fn sentence(message: &str) -> String {
+pub(crate) fn capitalize(message: &str) -> String {
     let first_word = message.split(' ').next().unwrap_or_default();
     let mut text = message.to_owned();
     if first_word.bytes().all(|byte| byte.is_ascii_lowercase())
@@ -47,7 +47,7 @@ pub(crate) fn sentence(message: &str) -> String {
 
 /// Shortens an id to its first and last digits. The first digits encode the time, and the last
 /// digits distinguish similar ids.
-pub(crate) fn short(id: JobId) -> String {
+pub(crate) fn short_id(id: JobId) -> String {
     let text = id.to_string();
     let (start, end) = (text.get(..8).unwrap_or_default(), text.get(28..).unwrap_or_default());
     format!("{start}\u{2026}{end}")
@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn names_at_the_start_of_a_message_keep_their_case() {
-        let shown = ["no job 1", "queue=a b: invalid", "retries: at most 9", "é", ""].map(sentence);
+        let shown =
+            ["no job 1", "queue=a b: invalid", "retries: at most 9", "é", ""].map(capitalize);
         assert_eq!(shown, ["No job 1", "queue=a b: invalid", "retries: at most 9", "é", ""]);
     }
 }

@@ -10,7 +10,7 @@ use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::links::job_url;
 
 /// Renders why the job, or the last attempt of a pending job, did not succeed.
-pub(crate) fn own(frame: &Frame, job: &Job) -> Markup {
+pub(crate) fn for_job(frame: &Frame, job: &Job) -> Markup {
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let title = match (job.status, last) {
         (Status::Pending, Some(past)) => format!("Attempt {} failed", past.attempt),
@@ -23,7 +23,7 @@ pub(crate) fn own(frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Renders the failure of a job that the page is not about, with a link to it.
-pub(crate) fn of_other(frame: &Frame, job: &Job, title: &str) -> Markup {
+pub(crate) fn for_other_job(frame: &Frame, job: &Job, title: &str) -> Markup {
     let link = html! { p .line { a href=(job_url(frame, job.id)) { (job_label(job)) } } };
     render(frame, job, "cause", title, &link)
 }
@@ -38,7 +38,7 @@ fn render(frame: &Frame, job: &Job, id: &str, title: &str, link: &Markup) -> Mar
     };
     html! {
         section id=(id) .failure .neutral[job.status == Status::Cancelled] {
-            div .title { h2 { (title) } span .dim { (frame.when(at)) } }
+            div .title { h2 { (title) } span .dim { (frame.time_with_age(at)) } }
             (link)
             @if let Some(step) = failure::failed_step(job) {
                 p .line { "Last failed step: " bdi .task { (step) } }

@@ -39,7 +39,7 @@ pub(crate) struct Template<'a> {
 }
 
 /// Returns the value of the `kind` field, and the text that the user edits.
-fn editable(body: &Body) -> (&'static str, String) {
+fn editable_body(body: &Body) -> (&'static str, String) {
     match body {
         Body::Command(words) => match words.as_slice() {
             [shell, flag, line] if shell == "sh" && flag == "-c" => ("command", line.clone()),
@@ -55,7 +55,7 @@ fn editable(body: &Body) -> (&'static str, String) {
 
 pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
     let blank = if frame.allows_commands() { "command" } else { "payload" };
-    let (kind, text) = template.map_or((blank, String::new()), |it| editable(it.body));
+    let (kind, text) = template.map_or((blank, String::new()), |it| editable_body(it.body));
     let mut options = template.map(|it| json_for_copy(it.options)).unwrap_or_default();
     options.extend(template.map(|it| ("queue".to_owned(), it.queue.as_str().into())));
     let values = FIELDS.map(|(key, ..)| {
@@ -137,10 +137,10 @@ pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob,
         set("at-most-once", true.into())?;
     }
     let kind = form.text("kind")?.unwrap_or_else(|| "command".into());
-    let text = unix_lines(&form.text("line")?.unwrap_or_default());
+    let text = normalize_newlines(&form.text("line")?.unwrap_or_default());
     let is_unchanged = |body: &&Body| {
-        let (original_kind, original_text) = editable(body);
-        original_kind == kind && unix_lines(&original_text) == text
+        let (original_kind, original_text) = editable_body(body);
+        original_kind == kind && normalize_newlines(&original_text) == text
     };
     match (kind.as_str(), original.filter(is_unchanged)) {
         (_, Some(Body::Command(words))) => set("command", words.clone().into()),
@@ -152,16 +152,16 @@ pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob,
     }?;
     let options: JobOptions = serde_path_to_error::deserialize(Value::Object(options))
         .map_err(|error| Refusal::invalid(error.to_string()))?;
-    api::jobs::job(options, None)
+    api::jobs::build_job(options, None)
 }
 
 /// Reads a whole job in the format of a batch line.
 pub(crate) fn parse_object(object: &str) -> Result<NewJob, Refusal> {
-    api::jobs::job(new_job::read(object.as_bytes()).map_err(Refusal::invalid)?, None)
+    api::jobs::build_job(new_job::read(object.as_bytes()).map_err(Refusal::invalid)?, None)
 }
 
 /// Undoes a browser's conversion of line ends to CRLF, which would break a shell script.
-fn unix_lines(text: &str) -> String {
+fn normalize_newlines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 

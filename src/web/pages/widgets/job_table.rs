@@ -8,7 +8,7 @@ use crate::queue::job::Job;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{State, failure};
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::display::{badge, meter, number, short};
+use crate::web::pages::widgets::display::{badge, meter, number, short_id};
 use crate::web::pages::widgets::links::{job_url, to_group, to_queue, to_worker};
 use crate::web::pages::widgets::states::state_badge;
 
@@ -44,13 +44,13 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
             @if is_selectable {
                 td .select { label {
                     input type="checkbox" name="id" value=(job.id)
-                        aria-label={ "Select job " (short(job.id)) };
+                        aria-label={ "Select job " (short_id(job.id)) };
                 } }
             }
             td .main {
                 a .line href=(job_url(frame, job.id)) { (job_label(job)) }
                 div .line .detail {
-                    span .mono { (short(job.id)) }
+                    span .mono { (short_id(job.id)) }
                     @if let Some(index) = job.element_index() { " " span .group { "index " (index) } }
                     @if job.is_array() { " " span .group { "array" } }
                     @if let Some(group) = job.group() {
@@ -66,15 +66,15 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
             }
             td .state {
                 @if job.is_array() && !job.status.is_final() { (badge("running", "In progress")) }
-                @else { (state_badge(State::of(job))) }
+                @else { (state_badge(State::from_job(job))) }
                 " "
                 div .line .detail { (state_detail(frame, job)) }
             }
             td .name { (to_queue(frame, &job.queue)) }
             td .name .minor { @if let Some(worker) = job.worker() { (to_worker(frame, worker)) } }
             td .time .end {
-                (frame.clock(job.created_ms))
-                div .detail { (frame.ago(job.created_ms)) }
+                (frame.clock_time(job.created_ms))
+                div .detail { (frame.relative_time(job.created_ms)) }
             }
             td .duration .minor .end {
                 @if let Some(ms) = duration_ms(frame, job) { (roughly(ms)) }
@@ -95,7 +95,7 @@ fn state_detail(frame: &Frame, job: &Job) -> Markup {
             (number(members.submitted() - members.open)) " of " (number(size.into())) " finished"
         } @else if let Some(until) = frame.calendar.held_until(job).filter(|_| job.status == Status::Pending) {
             @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
-            " " (frame.ago(until))
+            " " (frame.relative_time(until))
         } @else if job.attempt > 1 {
             "attempt " (job.attempt)
         }

@@ -6,22 +6,22 @@ use crate::types::{CronName, GroupName, JobId, QueueName, WorkerId};
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::Terms;
 use crate::web::pages::widgets::body::TASK;
-use crate::web::pages::widgets::display::short;
+use crate::web::pages::widgets::display::short_id;
 
 /// Precedes the names `.` and `..` in a path, because a browser would resolve them.
 pub(crate) const DOTS_PREFIX: &str = "~";
 
-fn named(folder: &str, name: &str) -> String {
+fn named_path(folder: &str, name: &str) -> String {
     let prefix = if matches!(name, "." | "..") { DOTS_PREFIX } else { "" };
     format!("{folder}/{prefix}{name}")
 }
 
 pub(crate) fn queue_path(queue: &QueueName) -> String {
-    named("queues", queue.as_str())
+    named_path("queues", queue.as_str())
 }
 
 pub(crate) fn cron_path(cron: &CronName) -> String {
-    named("crons", cron.as_str())
+    named_path("crons", cron.as_str())
 }
 
 /// Returns the URL of the jobs that match `terms`.
@@ -40,11 +40,11 @@ pub(crate) fn job_url(frame: &Frame, id: JobId) -> String {
 }
 
 pub(crate) fn to_job(frame: &Frame, id: JobId) -> Markup {
-    html! { a .mono href=(job_url(frame, id)) { (short(id)) } }
+    html! { a .mono href=(job_url(frame, id)) { (short_id(id)) } }
 }
 
 pub(crate) fn to_batch(frame: &Frame, callback: JobId) -> Markup {
-    html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short(callback)) } }
+    html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short_id(callback)) } }
 }
 
 /// Returns the URL of the workflow that a job is in.

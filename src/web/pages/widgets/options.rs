@@ -8,7 +8,7 @@ use crate::jobs::options::{Options, Shown};
 use crate::types::Millis;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::Terms;
-use crate::web::pages::widgets::display::size;
+use crate::web::pages::widgets::display::format_size;
 use crate::web::pages::widgets::links::list_url;
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
@@ -90,9 +90,9 @@ fn flag(name: &str) -> String {
 fn value(frame: &Frame, name: &str, shown: &Shown<'_>) -> Markup {
     let Shown::Number(number) = *shown else { return html! { (shown.to_string()) } };
     html! {
-        @if name == "at_ms" { (frame.clock(Millis(number))) }
+        @if name == "at_ms" { (frame.clock_time(Millis(number))) }
         @else if name.ends_with("_ms") { (format_ms(number)) }
-        @else if name.ends_with("_bytes") || name == "keep_output" { (size(number)) }
+        @else if name.ends_with("_bytes") || name == "keep_output" { (format_size(number)) }
         @else { (number) }
     }
 }

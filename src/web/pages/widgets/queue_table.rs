@@ -7,13 +7,19 @@ use crate::jobs::queue_rules::Rate;
 use crate::queue::queues::{Queue, Rules};
 use crate::types::QueueName;
 use crate::web::pages::charts;
-use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::layout::{Frame, PageState};
 use crate::web::pages::search::ready_since;
 use crate::web::pages::widgets::buttons::button;
-use crate::web::pages::widgets::display::{age, badge, hidden_heading, jobs, number};
+use crate::web::pages::widgets::display::{
+    badge, format_age, format_job_count, hidden_heading, number,
+};
 use crate::web::pages::widgets::links::{status_url, to_group, to_queue};
 
-pub(crate) fn table(seen: &Seen<'_>, frame: &Frame, queues: &[(&QueueName, &Queue)]) -> Markup {
+pub(crate) fn table(
+    seen: &PageState<'_>,
+    frame: &Frame,
+    queues: &[(&QueueName, &Queue)],
+) -> Markup {
     html! {
         div .table { table .cards {
             thead { tr {
@@ -32,7 +38,7 @@ pub(crate) fn table(seen: &Seen<'_>, frame: &Frame, queues: &[(&QueueName, &Queu
     }
 }
 
-fn row(seen: &Seen<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Markup {
+fn row(seen: &PageState<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Markup {
     let (counts, rules) = (&queue.counts, queue.rules.as_deref().copied().unwrap_or_default());
     let cell = |status: &str, count: u64| {
         html! {
@@ -51,14 +57,14 @@ fn row(seen: &Seen<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Marku
                 @if let Some(group) = seen.machine.groups(name, 1).busiest.first() {
                     div .detail {
                         "Busiest group: " (to_group(frame, name, &group.name))
-                        " (" (jobs(group.pending + group.running)) ")"
+                        " (" (format_job_count(group.pending + group.running)) ")"
                     }
                 }
             }
             (cell("pending", counts.pending()))
             (cell("ready", counts.waiting()))
             td .end data-label="oldest" {
-                @if let Some(since) = oldest { (age(frame.now.since(since))) }
+                @if let Some(since) = oldest { (format_age(frame.now.since(since))) }
             }
             (cell("running", counts.running))
             (cell("completed", counts.completed))

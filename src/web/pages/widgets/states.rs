@@ -37,7 +37,7 @@ pub(crate) fn stacked_bar(parts: &[(&str, u64)]) -> Markup {
 pub(crate) fn tiles(frame: &Frame, counts: &StateCounts<'_>, queue: Option<&QueueName>) -> Markup {
     html! {
         div #tiles .tiles { @for state in State::ALL {
-            @let count = counts.of(state);
+            @let count = counts.count(state);
             a class={ "tile " (state.name()) @if count.value == 0 { " zero" } }
                 href=(status_url(frame, state.name(), queue)) title=(state.description()) {
                 span { (state.label()) }

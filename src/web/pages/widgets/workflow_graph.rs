@@ -13,7 +13,7 @@ use crate::types::JobId;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{Node, State, Terms, failure, urgency};
 use crate::web::pages::widgets::body::job_preview;
-use crate::web::pages::widgets::display::{count, jobs, number, short};
+use crate::web::pages::widgets::display::{format_count, format_job_count, number, short_id};
 use crate::web::pages::widgets::links::{job_url, workflow_jobs_url};
 use crate::web::pages::widgets::states::{stacked_bar, state_badge};
 
@@ -88,7 +88,7 @@ fn edges(nodes: &[Node<'_>], above: &[Slot], below: &[Slot]) -> Markup {
 fn title(node: &Node<'_>) -> String {
     match node.stages.as_slice() {
         [stage] => stage.name.into(),
-        stages => count(stages.len() as u64, "more stage", "more stages"),
+        stages => format_count(stages.len() as u64, "more stage", "more stages"),
     }
 }
 
@@ -104,11 +104,13 @@ fn card(frame: &Frame, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Ma
     let all: Vec<&Job> = node.stages.iter().flat_map(|stage| &stage.jobs).copied().collect();
     let (counts, terms) = (status_counts(&all), terms(node));
     let is_small = all.len() <= LISTED_MAX && node.stages.len() == 1;
-    let has_failed = |job: &Job| job.status == Status::Failed && !job.ended_waiting();
+    let has_failed = |job: &Job| job.status == Status::Failed && !job.ended_while_waiting();
     let listed = all.iter().filter(|job| is_small || has_failed(job));
     let listed = listed.take(if is_small { LISTED_MAX } else { FAILURES_MAX });
     let tone = match all.iter().min_by_key(|job| urgency(job)) {
-        Some(job) if !job.ended_waiting() && job.status != Status::Pending => job.status.as_str(),
+        Some(job) if !job.ended_while_waiting() && job.status != Status::Pending => {
+            job.status.as_str()
+        }
         Some(_) | None => "unfinished",
     };
     let inputs: Vec<String> =
@@ -119,7 +121,7 @@ fn card(frame: &Frame, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Ma
                 h3 .line {
                     a href=(workflow_jobs_url(frame, origin, &terms)) { bdi { (title(node)) } }
                 }
-                @if all.len() > 1 { span .detail .nowrap { (jobs(counts.total())) } }
+                @if all.len() > 1 { span .detail .nowrap { (format_job_count(counts.total())) } }
             }
             @if !inputs.is_empty() {
                 p .after .detail .line { "After " bdi { (inputs.join(", ")) } }
@@ -144,10 +146,10 @@ fn job_line(frame: &Frame, job: &Job) -> Markup {
     html! {
         li data-key=(job.id) {
             a .line href=(job_url(frame, job.id)) {
-                (state_badge(State::of(job))) " "
-                code { @if preview.is_empty() { (short(job.id)) } @else { (preview) } }
+                (state_badge(State::from_job(job))) " "
+                code { @if preview.is_empty() { (short_id(job.id)) } @else { (preview) } }
             }
-            @if job.ended_waiting() { div .line .detail { "Did not run" } }
+            @if job.ended_while_waiting() { div .line .detail { "Did not run" } }
             @else if let Some(error) = failure::summary(job) {
                 div .line .detail .error[job.status != Status::Cancelled] title=(error) { (error) }
             }

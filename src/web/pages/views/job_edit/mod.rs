@@ -11,15 +11,15 @@ use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
 use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, offer_dependents};
-use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::display::short;
+use crate::web::pages::widgets::display::short_id;
 use crate::web::pages::widgets::links::{breadcrumb, job_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
-    draw(call, Tab::Jobs, move |seen, frame| {
+    render_page(call, Tab::Jobs, move |seen, frame| {
         frame.require(Right::Submit)?;
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         let title = title(frame, job).ok_or_else(|| {
@@ -46,7 +46,7 @@ pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
 
 /// Returns the job whose options stand for this one. An array has none of the options of its
 /// elements, so it shows those of an element that an edit would change.
-pub(super) fn example<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
+pub(super) fn representative_job<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
     if !job.is_array() {
         return job;
     }
@@ -55,7 +55,7 @@ pub(super) fn example<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
 }
 
 fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> Content {
-    let (example, is_pending) = (example(machine, job), job.status == Status::Pending);
+    let (example, is_pending) = (representative_job(machine, job), job.status == Status::Pending);
     let (options, size, is_stale) =
         (example.options(), example.size(), machine.has_stale_work(job));
     let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
@@ -67,9 +67,11 @@ fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> 
         ("tag", "Tags", tags.join(" "), "none"),
     ];
     let body = html! {
-        (breadcrumb(frame, &format!("jobs/{}", job.id), &format!("Job {}", short(job.id)), title))
+        (breadcrumb(
+            frame, &format!("jobs/{}", job.id), &format!("Job {}", short_id(job.id)), title
+        ))
         div .title { h1 { (title) } }
-        form .card .fields .narrow method="post" action={ (frame.up) "do" } {
+        form .card .fields .narrow method="post" action={ (frame.root_path) "do" } {
             input type="hidden" name="do" value=(if is_pending { UPDATE } else { RETRY_CORRECTED });
             input type="hidden" name="id" value=(job.id);
             p .wide .line { (job_label(job)) }

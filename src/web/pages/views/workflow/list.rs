@@ -2,11 +2,11 @@
 
 use maud::{Markup, html};
 
-use super::{name, verdict};
+use super::{name, status_summary};
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
 use crate::queue::query::workflow::{WorkflowGraph, first_failure, status_counts};
-use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::{to_queue, workflow_url};
@@ -15,18 +15,18 @@ use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// Workflows per page.
-const SHOWN: usize = 50;
+const PAGE_SIZE: usize = 50;
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let before: Option<u64> = call.query.get("before")?;
-    draw(call, Tab::Workflows, move |seen, frame| {
+    render_page(call, Tab::Workflows, move |seen, frame| {
         Ok(Content::live("Workflows", body(seen, frame, before)))
     })
     .await
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame, before: Option<u64>) -> Markup {
-    let (graphs, next) = seen.machine.workflows(before, SHOWN);
+fn body(seen: &PageState<'_>, frame: &Frame, before: Option<u64>) -> Markup {
+    let (graphs, next) = seen.machine.workflows(before, PAGE_SIZE);
     html! {
         div .title { h1 { "Workflows" } span .dim { "Newest first" } }
         @if graphs.is_empty() {
@@ -67,14 +67,14 @@ fn row(frame: &Frame, graph: &WorkflowGraph<'_>) -> Markup {
                     }
                 }
             }
-            td .nowrap { (verdict(counts, !graph.stale.is_empty())) }
+            td .nowrap { (status_summary(counts, !graph.stale.is_empty())) }
             td .nowrap data-label="completed" {
                 (number(counts.completed)) " of " (number(counts.total()))
                 @if graph.is_too_large { "+" }
                 (stacked_bar(&Status::ALL.map(|status| (status.as_str(), counts.of(status)))))
             }
             td .nowrap data-label="queue" { (to_queue(frame, &first.queue)) }
-            td .end { (frame.when(first.created_ms)) }
+            td .end { (frame.time_with_age(first.created_ms)) }
         }
     }
 }

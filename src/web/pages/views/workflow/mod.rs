@@ -16,11 +16,13 @@ use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
-use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::search::{Terms, outline, urgency};
-use crate::web::pages::widgets::buttons::{confirmed, confirmed_primary};
+use crate::web::pages::widgets::buttons::{confirm_button, primary_confirm_button};
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
-use crate::web::pages::widgets::display::{badge, count, jobs, number, short};
+use crate::web::pages::widgets::display::{
+    badge, format_count, format_job_count, number, short_id,
+};
 use crate::web::pages::widgets::links::{breadcrumb, workflow_jobs_url};
 use crate::web::pages::widgets::{failure_box, job_table, workflow_graph};
 use crate::web::query::Query;
@@ -28,7 +30,7 @@ use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// Jobs per page.
-const SHOWN: usize = 25;
+const PAGE_SIZE: usize = 25;
 
 /// Which of the workflow's jobs are listed below the graph.
 struct Selection {
@@ -72,7 +74,7 @@ impl Selection {
 
 pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
     let selection = Selection::parse(&mut call.query)?;
-    draw(call, Tab::Workflows, move |seen, frame| {
+    render_page(call, Tab::Workflows, move |seen, frame| {
         let graph = seen.machine.workflow(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         Ok(content(frame, id, &graph, &selection))
     })
@@ -83,21 +85,22 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
     let (counts, name) = (status_counts(&graph.jobs), name(graph));
     let (command, route) = (format!("workflow show {id}"), format!("workflows/{id}"));
     let body = html! {
-        (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short(id)), "Workflow"))
+        (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short_id(id)), "Workflow"))
         div .title {
             h1 { (name) }
-            (verdict(counts, !graph.stale.is_empty()))
+            (status_summary(counts, !graph.stale.is_empty()))
             @if !graph.is_too_large { (actions(frame, id, counts)) }
         }
         @if graph.is_too_large {
             p .notice {
-                "More than " (jobs(WORKFLOW_JOBS_MAX as u64)) " are connected, and only the "
+                "More than " (format_job_count(WORKFLOW_JOBS_MAX as u64))
+                " are connected, and only the "
                 "nearest are shown. Retry or cancel them by queue or by batch."
             }
         }
         @if let Some(job) = first_failure(&graph.jobs) {
-            (failure_box::of_other(frame, job, "First failure"))
-            @if job.status == Status::Failed && job.ended_waiting() {
+            (failure_box::for_other_job(frame, job, "First failure"))
+            @if job.status == Status::Failed && job.ended_while_waiting() {
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
             }
         }
@@ -105,10 +108,11 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
             section #stale {
                 h2 { "Stale results" }
                 p .notice {
-                    (jobs(graph.stale.len() as u64)) " completed before an input ran again. "
+                    (format_job_count(graph.stale.len() as u64))
+                    " completed before an input ran again. "
                     "Completed jobs do not run again, so submit new ones if you need the results."
                 }
-                (job_table::table(frame, graph.stale.get(..SHOWN).unwrap_or(&graph.stale)))
+                (job_table::table(frame, graph.stale.get(..PAGE_SIZE).unwrap_or(&graph.stale)))
             }
         }
         section #stages {
@@ -129,7 +133,7 @@ fn name(graph: &WorkflowGraph<'_>) -> String {
     if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
 }
 
-fn verdict(counts: StatusCounts, is_stale: bool) -> Markup {
+fn status_summary(counts: StatusCounts, is_stale: bool) -> Markup {
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
         (0, 0, 0) if is_stale => badge("warn", "Completed, with stale results"),
         (0, 0, 0) => badge("completed", "Completed"),
@@ -146,10 +150,10 @@ fn actions(frame: &Frame, id: JobId, counts: StatusCounts) -> Markup {
     html! {
         div .actions {
             @if retryable > 0 {
-                (confirmed_primary(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
+                (primary_confirm_button(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
             }
             @if unfinished > 0 {
-                (confirmed(frame, "Cancel the rest", CANCEL_WORKFLOW, &[("id", &id)]))
+                (confirm_button(frame, "Cancel the rest", CANCEL_WORKFLOW, &[("id", &id)]))
             }
         }
     }
@@ -160,10 +164,10 @@ fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> M
     let stages = graph.stages.iter().filter(|stage| !stage.repeats_elements()).count();
     let start = graph.jobs.first().map(|job| job.created_ms);
     html! {
-        (number(counts.completed)) " of " (jobs(counts.total())) " completed in "
-        (count(stages as u64, "stage", "stages")) "."
+        (number(counts.completed)) " of " (format_job_count(counts.total())) " completed in "
+        (format_count(stages as u64, "stage", "stages")) "."
         @if let Some((start, end)) = start.zip(graph.jobs.iter().map(end).max()) {
-            " Submitted " (frame.when(start))
+            " Submitted " (frame.time_with_age(start))
             @if counts.pending + counts.running == 0 { ", took " (roughly(end.since(start))) }
             "."
         }
@@ -173,7 +177,7 @@ fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> M
 fn list(frame: &Frame, id: JobId, selection: &Selection, selected: &[&Job]) -> Markup {
     let Selection { terms, stage, status, skip, depths } = selection;
     let rest = selected.get(*skip..).unwrap_or_default();
-    let shown = rest.get(..SHOWN).unwrap_or(rest);
+    let shown = rest.get(..PAGE_SIZE).unwrap_or(rest);
     let link = |terms: &Terms| workflow_jobs_url(frame, id, terms);
     html! {
         section #members {
@@ -198,8 +202,8 @@ fn list(frame: &Frame, id: JobId, selection: &Selection, selected: &[&Job]) -> M
             @else { (job_table::table(frame, shown)) }
             div .paging {
                 @if *skip > 0 { a .button href=(link(terms)) { "First page" } }
-                @if rest.len() > SHOWN {
-                    a .button rel="next" href=(link(&terms.with("skip", skip + SHOWN))) {
+                @if rest.len() > PAGE_SIZE {
+                    a .button rel="next" href=(link(&terms.with("skip", skip + PAGE_SIZE))) {
                         "Next \u{2192}"
                     }
                 }
