@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn phrases_are_those_of_the_table() {
+    fn phrases_match_the_table() {
         let own = rows().filter(|[_, users, ..]| users.split(' ').any(|user| user == "rust"));
         let mut table = Table(own.map(|[name, _, rest @ ..]| (name, rest)).collect());
         check_each(&mut table);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_five_declines_are_declined() {
+    fn exactly_five_phrases_count_as_declined() {
         let declined = rows().filter(|[_, users, _, _, example]| {
             assert_eq!(is_declined(example), users.ends_with("declined"), "{example}");
             is_declined(example)
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_back() {
+    fn values_are_parsed_from_phrases() {
         assert_eq!(failed_step(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
         assert_eq!(key_holder(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
         assert!(names_old_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7f"));

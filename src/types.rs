@@ -600,7 +600,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_uuids_are_written() {
+    fn job_id_parses_from_uuid_syntax() {
         let id: Result<JobId, IdError> = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6".parse();
         assert!(id.is_ok());
         assert_eq!("0192F3A0-7c6e-4b1d-8f00-a1b2c3d4e5f6".parse(), id);
@@ -654,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn fences_rise_with_index_and_position() {
+    fn fences_increase_with_index_and_position() {
         assert_eq!(Fence::new(Index(2), 3), Fence(2 * 4096 + 3));
         assert!(Fence::new(Index(2), 4095) < Fence::new(Index(3), 0));
     }

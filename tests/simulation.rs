@@ -39,7 +39,7 @@ fn nodes_of(seed: u64) -> u64 {
 }
 
 #[test]
-fn faulty_worlds_preserve_invariants() {
+fn random_faults_preserve_invariants() {
     let first = setting("RAFTQ_SEED", 0);
     let seeds = first..first + setting("RAFTQ_SEEDS", 8);
     let reports: Vec<_> = seeds.map(|seed| run(seed, nodes_of(seed), 0, "all")).collect();
@@ -62,7 +62,7 @@ fn faulty_worlds_preserve_invariants() {
 }
 
 /// Regression cases that once found a bug: seed, nodes, world.
-const ONCE_RED: [(u64, u64, u64); 9] = [
+const REGRESSION_SEEDS: [(u64, u64, u64); 9] = [
     (81, 5, 0),
     (20, 7, 0),
     (5_000_022, 3, 20),
@@ -76,7 +76,7 @@ const ONCE_RED: [(u64, u64, u64); 9] = [
 
 #[test]
 fn regression_seeds_pass() {
-    for (seed, nodes, world) in ONCE_RED {
+    for (seed, nodes, world) in REGRESSION_SEEDS {
         run(seed, nodes, world, "all");
     }
 }
@@ -123,13 +123,13 @@ macro_rules! trials {
 }
 
 trials! {
-    all_729_combinations_of_three_nodes: "link-states",
+    all_729_link_states_of_three_nodes: "link-states",
     bulk_operations_are_compared_and_releases_checked_under_faults: "bulk-coverage",
     every_bulk_operation_of_the_scenario_is_compared: "bulk-scenario",
     restarted_voter_catches_up_on_a_full_uplink: "full-uplink",
-    slow_follower_costs_at_most_half: "slow-follower",
+    slow_follower_costs_at_most_half_the_throughput: "slow-follower",
     slow_link_causes_no_election: "slow-link",
-    the_cluster_survives_every_kind_of_condition: "host-conditions",
+    cluster_survives_every_host_condition: "host-conditions",
     the_lease_workload_reaches_every_case: "lease-coverage",
     the_token_workload_reaches_every_case: "token-coverage",
 }

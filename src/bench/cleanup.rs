@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_of_a_dead_process_is_removed_and_no_other() {
+    fn only_directories_of_dead_processes_are_removed() {
         let parent = scratch_dir("traces");
         let traces = Traces::default();
         let living = traces.place(&parent, "raftq-x").unwrap();

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gate_waits_for_purges() {
+    fn load_is_throttled_until_jobs_are_purged() {
         let pressure = Backpressure::new(1);
         let done = || pressure.gate.done.load(Ordering::Relaxed);
         (0..UNPURGED_MAX + 10).for_each(|_| pressure.count_start());

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_signal_counts_and_ends_a_sleep() {
+    fn first_signal_is_recorded_and_interrupts_sleep() {
         let stop = Stop::default();
         assert_eq!(stop.sleep(Duration::ZERO), Ok(()));
         let other = stop.clone();

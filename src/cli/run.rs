@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partial_grammar_agrees_with_the_whole_one() {
+    fn partial_parser_matches_the_full_parser() {
         let parsed = |matches| format!("{:?}", CommandLine::from_arg_matches(&matches).unwrap());
         for (line, is_new_job) in [
             ("raftq run -- submit --json", true),

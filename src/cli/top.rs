@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_those_of_the_last_seconds() {
+    fn rates_cover_only_recent_seconds() {
         let mut seen = Activity::default();
         for at in 0..100_u64 {
             seen.record(event(at * 200, What::Submitted));
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn last_failures_are_kept_and_no_more() {
+    fn recent_failures_are_bounded() {
         let mut seen = Activity::default();
         (0..20).for_each(|at| seen.record(event(at, What::Failed)));
         assert_eq!(seen.failures.len(), FAILURES_MAX);
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_are_ten_wide() {
+    fn bars_are_ten_characters_wide() {
         assert_eq!(usage_bar(0, 4), "..........");
         assert_eq!(usage_bar(2, 4), "#####.....");
         assert_eq!(usage_bar(9, 4), "##########");

@@ -232,13 +232,13 @@ mod tests {
     }
 
     #[test]
-    fn request_without_a_connection_reports_no_tries() {
+    fn request_without_a_connection_reports_no_try_count() {
         let story = Story { last: "connection refused".into(), ..Story::default() };
         assert_eq!(story.to_string(), "in 0.0 s (last: connection refused)");
     }
 
     #[test]
-    fn error_unknown_is_the_only_one_that_is_not_definite() {
+    fn only_unknown_error_is_indefinite() {
         let story = Box::<Story>::default();
         assert!(!Error::Unknown(story.clone()).is_definite());
         assert!(Error::Timeout(story.clone()).is_definite());
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_named_in_a_text_are_few() {
+    fn job_list_in_an_error_is_truncated() {
         let ids = [JobId::default(); 5];
         assert!(format_job_ids(&ids).ends_with(" and 2 more"));
         assert_eq!(format_job_ids(&ids[..1]), "job 00000000000000000000000000000000");

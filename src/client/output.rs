@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_follower_reads_more_than_the_limit() {
+    fn only_follow_mode_reads_more_than_the_limit() {
         let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
         for (follows, expected) in [(false, UNFOLLOWED_BYTES_MAX), (true, 300_000)] {
             let mut reader = OutputReader { follows, ..client.output(JobId([1; 16])) };

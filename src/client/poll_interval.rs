@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_start_short_and_grow_to_their_limit() {
+    fn poll_interval_grows_to_its_limit() {
         let limit = Duration::from_millis(100);
         let mut interval = PollInterval::up_to(limit);
         let pauses = [(); 16].map(|()| interval.next_pause());

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn later_jobs_are_collected_once_while_the_first_is_open() {
+    fn later_results_are_fetched_once_while_the_first_job_runs() {
         let mut waiting = waiting_for(50_000, usize::MAX);
         let mut asked = 0;
         for turn in 0..60 {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn held_results_are_bounded() {
+    fn buffered_results_are_bounded() {
         let mut waiting = waiting_for(5000, 1);
         for turn in 0..10 {
             let poll = waiting.next_poll(Moment(turn * 1000)).unwrap();

@@ -96,7 +96,7 @@ mod tests {
     use crate::wire::message::Reply;
 
     #[test]
-    fn an_older_nodes_jobs_count_as_limited() {
+    fn older_node_assignments_imply_an_interruption_limit() {
         let job = Assignment {
             id: JobId::new(Millis(1), 0),
             queue: QueueName::new("mail").unwrap(),

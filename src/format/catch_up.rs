@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_lacks_what_was_committed_before_is_behind() {
+    fn node_missing_committed_entries_is_reported_as_behind() {
         let half = Duration::from_millis(500);
         let found = |first, second| behind(&first, &second, half);
         // Node 1 keeps up at full load; node 2 gains 3,000 entries on the leader in half a second.

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_cannot_move_the_cursor() {
+    fn control_characters_in_cells_are_replaced() {
         assert_eq!(plain("a\u{1b}[2Jb\r\nc"), "a?[2Jb??c");
         assert_eq!(plain("a\u{202e}\u{2028}\u{2066}\u{9b}שלום"), "a????שלום");
     }

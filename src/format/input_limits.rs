@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_and_jobs_count_in_full_only_for_a_tree() {
+    fn payload_values_count_only_in_the_tree_check() {
         let payload = object("payload", &list("1", VALUES_MAX));
         let job = object("stdin", &list("1", STDIN_BYTES_MAX));
         for text in [object("jobs", &list(&payload, 2)), object("jobs", &list(&job, 2)), payload] {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_hides_an_oversized_value() {
+    fn oversized_value_is_detected_in_any_position() {
         for (text, place) in [
             (r#"{"meta":{"payload":LIST}}"#, "meta"),
             (r#"{"payload":{"a":"}\"[\\"},"meta":LIST}"#, "meta"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_keeps_its_ends() {
+    fn long_message_keeps_its_head_and_tail() {
         let message = format!("ttl: `{}` is invalid", "\u{20ac}".repeat(1000));
         let short = abridge(&message);
         assert!(short.len() < 400 && short.starts_with("ttl: ") && short.ends_with("is invalid"));

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_accepted_under_the_keys_of_a_response() {
+    fn durations_are_accepted_under_their_ms_keys() {
         for (name, key) in [
             ("in", "delay_ms"),
             ("ttl", "ttl_ms"),

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_as_they_are_written() {
+    fn numbers_round_trip_through_json() {
         for number in [0, 7, EXACT_MAX, EXACT_MAX + 1, u64::MAX] {
             let text = serde_json::to_string(&Number(number)).unwrap();
             assert_eq!(text.starts_with('"'), number > EXACT_MAX);

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticket_is_one_word_and_survives_a_terminal() {
+    fn ticket_round_trips_despite_line_wrapping() {
         let ticket = Ticket {
             node: 2,
             peers: "1=10.0.0.1:7101,2=10.0.0.2:7101".into(),

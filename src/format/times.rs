@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn times_with_an_offset_are_the_same_everywhere() {
+    fn times_with_an_offset_ignore_the_local_zone() {
         let nowhere = || Err("not asked for".into());
         for (text, utc) in [
             ("2026-11-27T10:00:00Z", "2026-11-27T10:00:00Z"),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn times_without_one_are_local() {
+    fn times_without_an_offset_are_local() {
         assert_eq!(read("2026-11-27 10:00"), "2026-11-27T09:00:00Z");
         assert_eq!(read("2026-07-01 10:00:05"), "2026-07-01T08:00:05Z");
         assert_eq!(read("2026-11-27T10:00"), "2026-11-27T09:00:00Z");
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn time_of_day_is_the_next_such_time() {
+    fn time_of_day_means_its_next_occurrence() {
         assert_eq!(read("10:31"), "2026-11-27T09:31:00Z", "it is 10:30 there");
         assert_eq!(read("10:30"), "2026-11-28T09:30:00Z", "now is not next");
         assert_eq!(read("9:00"), "2026-11-28T08:00:00Z");

@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_ids_are_stable_and_survive_the_wire() {
+    fn derived_ids_are_stable_and_round_trip() {
         let alice = TokenId::for_certificate("alice");
         assert_eq!(alice.as_str(), "C03wnrwn");
         assert_eq!(TokenId::for_certificate("Alice"), alice);
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_plain() {
+    fn token_ids_are_eight_lowercase_alphanumerics() {
         assert_eq!("k7qm2xpa".parse::<TokenId>().unwrap().to_string(), "k7qm2xpa");
         for wrong in ["", "k7qm2xp", "k7qm2xpaa", "K7qm2xpa", "k7qm2xp-"] {
             assert!(wrong.parse::<TokenId>().is_err(), "{wrong:?}");

@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn sunday_is_0_and_7_and_the_end_of_a_week() {
+    fn sunday_is_0_or_7_and_can_end_a_range() {
         for text in ["0 0 * * 0", "0 0 * * 7", "0 0 * * sun", "@weekly"] {
             assert_eq!(fields(text).weekdays, bits([0]), "{text}");
         }
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn words_and_lengths_of_time_are_read() {
+    fn aliases_and_intervals_are_parsed() {
         assert_eq!(Spec::parse("@hourly"), Spec::parse("0 * * * *"));
         assert_eq!(Spec::parse("@Daily"), Spec::parse("0 0 * * *"));
         assert_eq!(Spec::parse("@monthly"), Spec::parse("0 0 1 * *"));

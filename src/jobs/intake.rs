@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drain_ends_with_its_process_and_quiet_does_not() {
+    fn restart_clears_drain_but_not_quiet() {
         assert_eq!(
             Intake::ALL.map(|it| it.after_restart(false)),
             [Intake::Open, Intake::Quiet, Intake::Open]

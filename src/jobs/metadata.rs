@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_at_their_value_and_reject_above_it() {
+    fn limits_are_exact() {
         let many = |count: usize| (0..count).map(|n| (n.to_string(), "")).collect::<Metadata>();
         assert_eq!(many(META_COUNT_MAX).validation_error(), None);
         assert!(many(META_COUNT_MAX + 1).validation_error().unwrap().contains("at most 16"));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_entry_has_a_variable_of_its_own() {
+    fn metadata_names_map_to_distinct_variables() {
         assert!(validation_error(&[("a=b", "")]).contains("invalid name"));
         assert!(validation_error(&[("", "")]).contains("invalid name"));
         assert!(validation_error(&[("a", "\0")]).contains("zero byte"));

@@ -761,7 +761,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_what_is_out_of_bounds() {
+    fn validation_errors_name_the_invalid_option() {
         let fault = |options: Options| options.fault().unwrap_or_default();
         assert_eq!(fault(Options::default()), "");
         assert!(fault(Options { priority: 10, ..Options::default() }).contains("0 to 9"));

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_or_oversized_layout_does_not_fit() {
+    fn malformed_or_oversized_layout_is_invalid() {
         assert!(Layout::from_bytes(&[0x09]).fits(2));
         for encoded in [&[0x0d][..], &[0x80], &[0x80, 0x80, 0x80, 0x80, 0], &[0; 5]] {
             assert!(!Layout::from_bytes(encoded).fits(2), "{encoded:?}");
@@ -233,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_byte_keeps_its_kind(spans in vec((0..4_u8, 1..200_usize), 0..20), skip in 0..999_usize) {
+        fn each_byte_keeps_its_span_kind(spans in vec((0..4_u8, 1..200_usize), 0..20), skip in 0..999_usize) {
             let output: Vec<u8> = spans.iter().flat_map(|(code, len)| [*code].repeat(*len)).collect();
             let kind = |code: &u8| Span::from_code(usize::from(*code));
             let rest = &output[skip.min(output.len())..];
@@ -245,7 +245,7 @@ mod tests {
         }
 
         #[test]
-        fn no_layout_loses_output(encoded in vec(any::<u8>(), 0..20), output in vec(any::<u8>(), 0..99)) {
+        fn splitting_by_any_layout_preserves_output(encoded in vec(any::<u8>(), 0..20), output in vec(any::<u8>(), 0..99)) {
             let layout = Layout::from_bytes(&encoded);
             let joined: Vec<u8> = layout.split(&output).flat_map(|it| it.1).copied().collect();
             prop_assert_eq!(joined, output);

@@ -55,7 +55,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn escaped_text_stays_text(text in "(\\{|\\}|id|attempt|é){0,12}") {
+        fn escaped_braces_are_literal(text in "(\\{|\\}|id|attempt|é){0,12}") {
             let escaped = text.replace('{', "{{").replace('}', "}}");
             prop_assert_eq!(
                 expand(&format!("{escaped}{{attempt}}"), ID, 1),

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_are_left_out_and_only_colours_can_be_kept() {
+    fn escape_sequences_are_stripped_except_optional_colours() {
         let text = "\x1b[1;31mred\x1b(B\x1b[2J\x1b[>4;2m\x1b]0;title\x07\n\x1b]8;;é\x1b\\link\x1bc";
         assert_eq!(plain(text), "red\nlink?c");
         assert_eq!(readable(text.as_bytes(), Colours::Kept), "\x1b[1;31mred\x1b[0m\nlink?c");
@@ -139,7 +139,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_control_character_gets_through(text in "[\\x1b\\x07\\x08\\u{9b}\\[\\]\\r\\n0;mJé]{0,40}") {
+        fn control_characters_are_always_removed(text in "[\\x1b\\x07\\x08\\u{9b}\\[\\]\\r\\n0;mJé]{0,40}") {
             prop_assert!(plain(&text).chars().all(|c| c == '\n' || !c.is_control()));
         }
     }

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_whole_and_every_changed_character_is_noticed() {
+    fn generated_tokens_are_valid_and_any_changed_character_is_detected() {
         let mut drawn = 7_u8;
         for _ in 0..20 {
             let token = make(|| {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_compared_whole() {
+    fn digest_comparison_covers_the_last_byte() {
         let digest = digest(&Secret::new("rq_"));
         let mut other = digest;
         assert!(is_same(&digest, &other));

@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_takes_one_value_of_every_allowed_format() {
+    fn scan_accepts_every_allowed_format() {
         for bytes in [
             &b"\x00"[..],
             b"\x81\xa1a\x01",
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_names_what_is_wrong() {
+    fn scan_reports_the_specific_error() {
         for (bytes, error) in [
             (&b""[..], PackError::Truncated),
             (b"\xdd\xff\xff\xff\xff", PackError::Truncated),
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_nesting_of_33_is_too_deep() {
+    fn scan_rejects_nesting_deeper_than_32() {
         let nested = |depth: usize| [vec![0x91; depth], vec![0x00]].concat();
         assert_eq!(scan(&nested(DEPTH_MAX)), Ok(()));
         assert_eq!(scan(&nested(DEPTH_MAX + 1)), Err(PackError::TooDeep));
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn decode_refuses_trailing_bytes() {
+    fn decode_rejects_trailing_bytes() {
         assert_eq!(decode::<u64>(b"\x05\x06"), Err(PackError::Trailing(1)));
     }
 }

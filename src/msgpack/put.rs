@@ -121,7 +121,7 @@ mod tests {
     const BOUNDARIES: [usize; 12] = [0, 1, 15, 16, 31, 32, 127, 128, 255, 256, 65_535, 65_536];
 
     #[test]
-    fn each_value_is_written_as_other_writers_do() {
+    fn encoding_matches_the_reference_writer() {
         for number in
             BOUNDARIES.map(|it| it as u64).into_iter().chain([u64::MAX, 1 << 32, (1 << 32) - 1])
         {

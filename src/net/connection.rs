@@ -596,7 +596,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_address_of_a_name_is_listened_on_that_this_machine_has() {
+    fn listener_binds_every_local_address_of_a_name() {
         let addrs =
             |all: &[&str]| all.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>().into_iter();
         let (first, others) =
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_byte_is_read_like_any_other() {
+    fn out_of_band_byte_is_read_inline() {
         let listener = listen("127.0.0.1:0").unwrap();
         let far = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         SockRef::from(&far).send_out_of_band(b"x").unwrap();

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn half_frames_together_stay_within_the_budget() {
+    fn partial_frames_share_a_memory_budget() {
         let budget = Budget::new(3 << 20);
         let mut codecs: Vec<GuardedCodec> =
             (0..4).map(|_| GuardedCodec::new(BODY_BYTES_MAX, budget.clone())).collect();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn small_half_frames_and_peers_are_not_counted() {
+    fn small_partial_frames_and_peers_bypass_the_budget() {
         let budget = Budget::new(0);
         let mut codec = GuardedCodec::new(BODY_BYTES_MAX, budget);
         assert!(codec.decode(&mut partial_frame(60_000)).is_ok());

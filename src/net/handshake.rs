@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_of_the_same_cluster_and_list_is_welcome() {
+    fn peer_with_the_same_cluster_and_peer_list_is_accepted() {
         let guest =
             check(&from_node_2(), &config(), &view(ClusterId([9; 16]), Some(DirId([2; 16]))));
         let entry = Entry::Raft { node: NodeId(2), dir: DirId([2; 16]) };
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn each_broken_rule_is_named_with_what_to_do() {
+    fn each_handshake_rejection_explains_the_fix() {
         let plain = view(ClusterId::default(), None);
         let peer = |change: fn(&mut PeerHello)| {
             let mut hello = from_node_2();
@@ -424,7 +424,7 @@ mod tests {
 
     /// U9: a node with an outdated binary is rejected, whichever end connects.
     #[test]
-    fn node_whose_program_is_older_than_the_cluster_is_refused_with_what_it_needs() {
+    fn node_older_than_the_cluster_level_is_rejected() {
         let mut risen = view(ClusterId([9; 16]), None);
         risen.configuration.level = Level(2);
         let mut hello = from_node_2();
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_cluster_is_refused_only_when_both_are_known() {
+    fn foreign_cluster_is_rejected_only_when_both_are_known() {
         let mut hello = from_node_2();
         hello.cluster = ClusterId([5; 16]);
         assert!(check(&hello, &config(), &view(ClusterId::default(), None)).is_ok());
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_without_overlap_are_refused() {
+    fn versions_without_overlap_are_rejected() {
         let mut hello = from_node_2();
         (hello.version_min, hello.version_max) = (VERSION + 1, VERSION + 2);
         assert!(rejection(&hello, &view(ClusterId::default(), None)).contains("upgrade"));
@@ -468,14 +468,14 @@ mod tests {
     }
 
     #[test]
-    fn node_without_its_part_of_the_hello_is_refused() {
+    fn peer_hello_without_a_node_id_is_rejected() {
         let mut hello = from_node_2();
         hello.peer = None;
         assert!(rejection(&hello, &view(ClusterId::default(), None)).contains("its node id"));
     }
 
     #[test]
-    fn welcome_of_another_node_or_directory_is_not_used() {
+    fn welcome_from_the_wrong_node_or_directory_is_rejected() {
         let recorded = view(ClusterId::default(), Some(DirId([2; 16])));
         let entry = Entry::Raft { node: NodeId(1), dir: DirId([1; 16]) };
         let guest = Guest { version: VERSION, entry, agent: String::new() };

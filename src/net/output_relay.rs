@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_poll_that_took_a_read_can_answer_it() {
+    fn only_the_polling_worker_can_answer_a_read() {
         let (relay, worker) = (OutputRelay::default(), name("w"));
         let (own, other) = ("aaaaaaaa".parse().ok(), "bbbbbbbb".parse().ok());
         let serve = async {

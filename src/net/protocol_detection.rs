@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_first_byte_has_one_meaning() {
+    fn first_byte_selects_the_protocol() {
         for byte in 0..=255 {
             let expected = match byte {
                 0xC1 => Opening::Frames,

@@ -206,14 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn input_is_new_at_once_if_the_socket_was_idle() {
+    fn input_on_an_idle_socket_gets_the_current_epoch() {
         let mut arrivals = arrivals();
         arrivals.mark_empty(Epoch(1));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(1));
     }
 
     #[test]
-    fn input_that_follows_old_input_closely_is_old_too() {
+    fn input_right_after_stale_input_is_also_stale() {
         let mut arrivals = arrivals();
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(0));
         arrivals.mark_empty(Epoch(1));

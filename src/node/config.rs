@@ -354,12 +354,12 @@ mod tests {
     }
 
     #[test]
-    fn a_good_configuration_passes() {
+    fn valid_configuration_passes() {
         assert_eq!(config(&[(1, "127.0.0.1:7101"), (2, "127.0.0.1:7102")]).check(), Ok(()));
     }
 
     #[test]
-    fn each_fault_of_a_peer_list_is_named() {
+    fn invalid_peer_lists_have_specific_errors() {
         assert!(
             validation_error(&config(&[(2, "127.0.0.1:7102")]))
                 .contains("this node (1) is missing")
@@ -375,7 +375,7 @@ mod tests {
 
     /// P8: a recorded name stays in the configuration as long as it resolves to the node.
     #[test]
-    fn flags_set_the_address_and_the_recorded_name_persists() {
+    fn advertised_address_comes_from_flags_or_the_recorded_name() {
         let alone = config(&[]);
         assert_eq!(alone.advertised(Some("localhost:7101")).unwrap(), "localhost:7101");
         assert_eq!(alone.advertised(Some("127.0.0.1:7109")).unwrap(), "127.0.0.1:7101");
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_differs_from_the_peer_list_is_named() {
+    fn listen_address_mismatch_is_reported() {
         let same = config(&[(1, "127.0.0.1:7101"), (2, "127.0.0.1:7102")]);
         assert_eq!(same.reached_elsewhere(), None);
         let by_name = Config { listen: "localhost:7101".into(), ..same.clone() };

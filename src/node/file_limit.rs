@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_too_low_for_a_node_keeps_it_from_starting() {
+    fn too_low_limit_prevents_startup() {
         let least = OWN_FILES + 33 + CONNECTIONS_MIN;
         assert_eq!(allocate_descriptors(least, 33, 0).unwrap().0, CONNECTIONS_MIN);
         let why = allocate_descriptors(least - 1, 33, 0).unwrap_err();
@@ -183,7 +183,7 @@ mod tests {
 
     /// 256 is the lowest default of any system, and seven nodes are the largest cluster.
     #[test]
-    fn largest_cluster_runs_with_the_lowest_usual_limit() {
+    fn largest_cluster_fits_in_256_descriptors() {
         assert!(allocate_descriptors(256, INHERITED_FILES + 1 + 7 * NODE_FILES, 0).is_ok());
     }
 }

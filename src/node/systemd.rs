@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn p3_watchdog_is_fed_and_a_stop_extended_only_after_a_probe() {
+    fn p3_watchdog_ping_and_stop_extension_wait_for_a_probe() {
         let (link, inbox) = link_pair();
         link.is_stopping.store(true, Ordering::Relaxed);
         let (pass, passes) = async_std::channel::unbounded();

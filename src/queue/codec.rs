@@ -396,7 +396,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fast_path_reads_assignments_and_reports_without_an_error(
+        fn fast_path_decodes_assignments_and_error_free_reports(
             command in prop_oneof![assignments(), reports()],
         ) {
             let is_rare = |it: &StatusUpdate| {
@@ -410,7 +410,7 @@ mod tests {
         }
 
         #[test]
-        fn fast_path_agrees_with_serde_on_changed_entries(
+        fn fast_path_agrees_with_serde_on_mutated_entries(
             stamped in prop_oneof![
                 submits(),
                 prop_oneof![assignments(), reports()]

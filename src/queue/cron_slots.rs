@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_follow_each_other() {
+    fn successive_slots_match_the_schedule() {
         let after = "2026-11-27T09:30:00Z";
         let of =
             |spec: &str, count| slots(spec, "UTC", after, count).join(", ").replace("+0000", "");
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_is_skipped_comes_once_at_the_end_of_the_gap() {
+    fn time_in_a_dst_gap_fires_once_after_the_gap() {
         let of = |spec: &str, count| {
             slots(spec, "Europe/Berlin", "2027-03-27T12:00:00Z", count).join(", ")
         };
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_comes_twice_counts_once_and_each_hour_goes_through_both() {
+    fn repeated_dst_hour_fires_once_unless_the_schedule_is_hourly() {
         let of = |spec: &str, count| {
             slots(spec, "Europe/Berlin", "2026-10-24T12:00:00Z", count).join(", ")
         };
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_are_known_by_name_and_the_rest_is_not() {
+    fn time_zones_are_looked_up_by_name() {
         let zones = Zones::built_in();
         for name in ["UTC", "Europe/Berlin", "America/New_York", "Asia/Kathmandu"] {
             assert!(zones.zone(name).is_some(), "{name}");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn far_ends_of_time_have_no_slot_and_do_no_harm() {
+    fn extreme_timestamps_have_no_next_slot() {
         let spec = Spec::parse("0 0 1 1 *").unwrap();
         for at in [u64::MAX, 253_402_300_799_999, i64::MAX as u64] {
             assert_eq!(following(&spec, &TimeZone::UTC, Millis(0), Millis(at)), None, "{at}");

@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sum_is_back_to_zero_when_every_record_left_in_another_order() {
+    fn sum_returns_to_zero_when_records_are_removed_in_reverse() {
         let records = [Fold::new(b'a').u64(1).finish(), Fold::new(b'a').u64(2).finish(), u128::MAX];
         let mut sum = Sum::default();
         records.iter().for_each(|record| sum.add(*record));
@@ -218,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_other_lengths_hash_apart() {
+    fn field_boundaries_affect_the_hash() {
         let one = Fold::new(b'x').bytes(b"ab").bytes(b"c").finish();
         let other = Fold::new(b'x').bytes(b"a").bytes(b"bc").finish();
         assert_ne!(one, other);
     }
 
     #[test]
-    fn long_bytes_and_many_fields_hash_apart() {
+    fn long_values_and_late_fields_affect_the_hash() {
         let long =
             |last: u8| Fold::new(b'x').bytes(&[[1; 100].as_slice(), &[last]].concat()).finish();
         assert_ne!(long(1), long(2));

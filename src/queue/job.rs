@@ -686,13 +686,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_is_cut_between_characters() {
+    fn error_is_truncated_at_a_character_boundary() {
         assert_eq!(truncate("aé", 2), "a");
         assert_eq!(truncate("aé", 3), "aé");
     }
 
     #[test]
-    fn job_stays_within_one_cache_line_pair_of_the_allocator() {
+    fn job_fits_in_a_128_byte_allocation() {
         // With the two `Arc` counters, this is a 128-byte chunk, which matters for a million jobs.
         assert!(size_of::<Job>() <= 112, "{}", size_of::<Job>());
         assert!(size_of::<Ending>() <= 80, "{}", size_of::<Ending>());

@@ -374,12 +374,12 @@ mod tests {
     }
 
     #[test]
-    fn body_takes_no_more_than_two_words() {
+    fn stored_body_is_sixteen_bytes() {
         assert_eq!(size_of::<Kept>(), 16);
     }
 
     #[test]
-    fn payload_leaves_memory_once_and_is_read_where_it_lies() {
+    fn evicted_payload_is_read_from_its_latest_location() {
         let payload = Bytes::from(vec![7; STORED_BYTES_MIN]);
         let kept = Kept::payload(&payload);
         assert_eq!(kept.here().unwrap().as_ptr(), payload.as_ptr(), "shared until then");
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn part_of_other_bytes_has_no_place() {
+    fn slice_outside_the_buffer_has_no_offset() {
         let bytes = [1, 2, 3, 4];
         assert_eq!(offset_in(&bytes, &bytes[1..3]), Some(1));
         assert_eq!(offset_in(&bytes[..2], &bytes[1..3]), None);

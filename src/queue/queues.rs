@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_spreads_starts_and_closes_between_them() {
+    fn rate_limit_spreads_starts_evenly() {
         let rate = Some(Rate { count: 10, per_ms: 1000 });
         let mut rules = Rules { rate, ..Rules::default() };
         let mut started = 0;
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_faster_than_the_clock_is_kept_over_its_steps() {
+    fn rate_above_the_clock_resolution_is_honoured() {
         let rate = Some(Rate { count: 5000, per_ms: 1000 });
         let mut rules = Rules { rate, ..Rules::default() };
         let mut started = 0;
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_and_pause_leave_no_room() {
+    fn limit_and_pause_block_starts() {
         let rules = Rules { limit: Some(2), ..Rules::default() };
         assert_eq!([0, 1, 2, 3].map(|running| rules.room(running, Millis(0))), [2, 1, 0, 0]);
         let paused = Rules { paused_ms: Some(Millis(1)), ..rules };

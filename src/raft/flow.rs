@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_grows_while_a_follower_is_stuck_and_ends_when_it_has_everything() {
+    fn lag_grows_while_a_follower_is_stuck_and_resets_when_caught_up() {
         let mut lag = Lag::default();
         let mut measure = |stored, last, now| {
             lag.measure(Index(stored), Index(last), now);

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_covers_the_finished_slots() {
+    fn rate_counts_only_completed_intervals() {
         let mut meter = Meter::default();
         (0..1000).for_each(|tick| meter.add(7, tick));
         assert_eq!(meter.bytes_per_s(1000), 700);

@@ -228,33 +228,33 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_an_hour_ahead_moves_nothing() {
+    fn one_fast_clock_does_not_advance_log_time() {
         let mut clock = clock_with(&[HOUR * 10, HOUR * 10 + 5]);
         assert_eq!(clock.stamp(Millis(HOUR * 11), Ticks(0), 3), Millis(HOUR * 10 + 5));
     }
 
     #[test]
-    fn one_clock_an_hour_behind_freezes_nothing() {
+    fn one_slow_clock_does_not_freeze_log_time() {
         let mut clock = clock_with(&[HOUR * 10, HOUR * 9]);
         assert_eq!(clock.stamp(Millis(HOUR * 10), Ticks(0), 3), Millis(HOUR * 10));
         assert_eq!(clock.stamp(Millis(HOUR * 10 + 1000), Ticks(100), 3), Millis(HOUR * 10 + 1000));
     }
 
     #[test]
-    fn two_clocks_of_three_take_the_lower() {
+    fn two_readings_of_three_use_the_lower_one() {
         let mut clock = clock_with(&[HOUR * 10]);
         assert_eq!(clock.stamp(Millis(HOUR * 11), Ticks(0), 3), Millis(HOUR * 10));
     }
 
     #[test]
-    fn without_a_majority_of_clocks_time_goes_on_by_itself() {
+    fn log_time_follows_ticks_without_a_majority_of_clocks() {
         let mut clock = clock_with(&[]);
         clock.observe(Millis(500), Ticks(0));
         assert_eq!(clock.stamp(Millis(HOUR), Ticks(10), 3), Millis(600));
     }
 
     #[test]
-    fn downtime_counts_but_a_later_step_does_not() {
+    fn downtime_advances_log_time_but_a_later_clock_jump_does_not() {
         let mut clock = LogClock::new(Millis(HOUR), Ticks(0));
         clock.set_offset(Offset::Unknown);
         assert!(clock.is_unset());
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_can_prove_a_time_wrong() {
+    fn clock_error_needs_a_majority() {
         let error = |readings: &[u64], own| {
             clock_with(readings).error_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
         };
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_ahead_runs_at_half_speed_and_never_back() {
+    fn log_time_ahead_of_the_clock_slows_down_and_never_reverses() {
         let mut clock = clock_with(&[1000, 1000]);
         clock.observe(Millis(5000), Ticks(0));
         let first = clock.stamp(Millis(1000), Ticks(0), 3);

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_skipped_by_a_snapshot_is_dropped() {
+    fn entries_skipped_by_a_snapshot_are_evicted() {
         let mut own = ProposalCache::default();
         (1..=9).for_each(|index| insert(&mut own, index, 1));
         assert_eq!(own.take(&entry(20, 3, 1)), None);

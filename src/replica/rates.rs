@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_hold_what_happened_in_them_and_forget_a_round_later() {
+    fn buckets_count_their_events_and_expire() {
         let mut rates = Rates::default();
         for second in 0..1000_u64 {
             let jobs = vec![change("mail", What::Submitted); usize::try_from(second % 7).unwrap()];
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn step_that_was_left_out_is_empty_and_not_one_of_a_former_round() {
+    fn skipped_bucket_is_cleared_on_wraparound() {
         let mut series = Series::default();
         let one = Counts { submitted: 1, ..Counts::default() };
         (0..300).for_each(|second| series.add(Millis(second * 1000), one));
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_too_many_waits_for_a_place_until_one_is_quiet() {
+    fn excess_queue_is_tracked_once_another_is_idle() {
         let mut rates = Rates::default();
         let name = |number: usize| format!("q{number}");
         for number in 0..=QUEUES_MAX {

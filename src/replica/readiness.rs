@@ -95,7 +95,7 @@ mod tests {
     const LEADER: Option<(NodeId, Term)> = Some((NodeId(1), Term(1)));
 
     #[test]
-    fn readiness_is_asked_for_again_and_lapses_without_an_answer() {
+    fn readiness_is_renewed_and_expires_without_a_response() {
         let mut readiness = Readiness::default();
         assert!(!readiness.should_check(None, Ticks(5)));
         assert!(readiness.should_check(LEADER, Ticks(10)));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_ends_with_its_leader() {
+    fn leader_change_resets_readiness() {
         let mut readiness = Readiness::default();
         assert!(readiness.should_check(LEADER, Ticks(10)));
         readiness.on_confirmed();

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_entries_of_own_terms_count() {
+    fn only_entries_from_terms_led_by_this_node_count() {
         let mut totals = leader();
         totals.begin_own_term(Term(5));
         (1..8).for_each(|term| {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_includes_its_bound() {
+    fn histogram_bucket_includes_its_upper_bound() {
         let mut totals = Totals::default();
         for ms in BUCKETS_MS.into_iter().flat_map(|ms| [ms, ms + 1]).chain([0, u64::MAX]) {
             totals.add(&completed_work("", ms));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn history_of_an_old_series_is_no_burst() {
+    fn first_scrape_is_zero_only_for_a_new_series() {
         for (age, first) in [(NEW_TICKS - 1, 0), (NEW_TICKS, 1)] {
             let mut totals = leader();
             totals.record(&completed_work("charge", 1), OWN, Ticks(0));

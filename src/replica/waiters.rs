@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn waiters_of_two_terms_at_one_index_expire_each_at_its_time() {
+    fn waiters_at_one_index_expire_independently() {
         let mut waiters = Waiters::default();
         waiters.add(Index(5), Term(2), Ticks(100), cancel(1));
         waiters.add(Index(5), Term(4), Ticks(200), cancel(2));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_takes_everyone_it_covers() {
+    fn snapshot_resolves_all_covered_waiters() {
         let mut waiters = Waiters::default();
         for index in 1..=4 {
             waiters.add(Index(index), Term(1), Ticks(0), cancel(u32::try_from(index).unwrap()));

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_of_a_hundred_are_found() {
+    fn shrink_finds_two_required_faults_among_a_hundred() {
         let mut runs = 0;
         let found = shrink((1..=100).collect(), 200, &mut |only| {
             runs += 1;
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_without_any_fault_needs_none() {
+    fn failure_without_faults_shrinks_to_empty() {
         assert_eq!(shrink(vec![1, 2, 3], 50, &mut |_| true), Some(Vec::new()));
     }
 
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_are_bounded() {
+    fn shrink_runs_are_bounded() {
         let mut runs = 0;
         let found = shrink((0..1000).collect(), 30, &mut |only| {
             runs += 1;

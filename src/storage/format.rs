@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back() {
+    fn record_round_trips() {
         let bytes = record();
         let Found::Record(record) = read(&bytes, PLACE) else { panic!("no record") };
         assert_eq!((record.seq, record.len()), (11, bytes.len()));
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_seen() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let bytes = record();
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
@@ -477,14 +477,14 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_directory_or_segment_is_none() {
+    fn record_from_another_directory_or_segment_is_rejected() {
         let bytes = record();
         assert!(!matches!(read(&bytes, Place { salt: 8, ..PLACE }), Found::Record(_)));
         assert!(!matches!(read(&bytes, Place { segment: 4, ..PLACE }), Found::Record(_)));
     }
 
     #[test]
-    fn a_record_is_found_behind_noise() {
+    fn search_finds_a_record_after_garbage() {
         let mut noise = b"rqL2rqL2 noise".to_vec();
         noise.extend(record());
         let found = |noise, after| search(noise, PLACE, after).map(|(at, record)| (at, record.seq));
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_record_is_not_found() {
+    fn search_ignores_records_with_an_old_sequence_number() {
         assert_eq!(search(&record(), PLACE, Some(11)), None);
         assert_eq!(read_next(&record(), PLACE, Some(11)), Found::Foreign);
         assert!(matches!(read_next(&record(), PLACE, Some(10)), Found::Record(_)));

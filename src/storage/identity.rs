@@ -377,7 +377,7 @@ mod tests {
     use crate::storage::disk::memory::{Fault, Memory};
 
     #[test]
-    fn interrupted_record_of_the_end_leaves_a_valid_identity() {
+    fn interrupted_log_end_update_leaves_a_valid_identity() {
         for step in 0.. {
             let first = Memory::default();
             Keeper::new(first.clone(), make(&first, NodeId(1)).unwrap()).record_end(3).unwrap();

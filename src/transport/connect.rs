@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn few_addresses_are_tried_at_once() {
+    fn concurrent_connection_attempts_are_bounded() {
         let (names, under_way) = (names(4), AtomicUsize::new(0));
         let attempt = |at: SocketAddr| {
             let under_way = &under_way;

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_name_server_is_asked_once_and_waited_for_again() {
+    fn timed_out_lookup_is_reused() {
         let (names, say, begun) = scripted_names();
         for _ in 0..3 {
             let error = find(&names, Duration::from_millis(5)).unwrap_err();
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn known_addresses_are_used_while_a_look_up_is_silent_and_after_it_failed() {
+    fn cached_addresses_are_used_while_a_lookup_hangs_or_fails() {
         let (names, say, _) = scripted_names();
         say.send(Ok(vec![addr(1), addr(2)])).unwrap();
         assert_eq!(find(&names, LONG).unwrap(), [addr(1), addr(2)]);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_names_are_looked_up_at_once_than_are_remembered() {
+    fn concurrent_lookups_are_bounded_by_the_cache_size() {
         let (names, say, _) = scripted_names();
         for number in 0..NAMES_MAX {
             drop(names.start_lookup(&format!("n{number}:1")).unwrap());

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_take_turns_on_one_thread_keep_their_frames() {
+    fn interleaved_streams_keep_their_frames_separate() {
         for step in [7, 1000, READ_BYTES, usize::MAX] {
             let sent = [frames(1), frames(2)];
             let mut readers = sent.each_ref().map(|(_, bytes)| {

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_pages_read_nothing_and_change_nothing() {
+    fn cross_site_reads_and_writes_are_rejected() {
         let host = format!("Host: {OWN}");
         let own = format!("Origin: http://{OWN}");
         for (headers, read, change) in [

@@ -146,7 +146,7 @@ mod tests {
     use crate::types::{JobId, QueueName};
 
     #[test]
-    fn values_are_decoded_and_empty_ones_are_not_given() {
+    fn values_are_decoded_and_empty_ones_are_ignored() {
         let mut query = Query::new(b"text=a%20b+c%C3%BC&queue=&limit=+7+&tag=x&tag=y");
         assert_eq!(query.text("text").unwrap().as_deref(), Some("a b c\u{fc}"));
         assert_eq!(query.get::<QueueName>("queue").unwrap(), None);

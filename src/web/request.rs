@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dense_list_of_jobs_runs_alone() {
+    fn only_one_dense_job_list_fits_the_budget() {
         let budget = Budget::new(128 << 20);
         let share = 96 << 20;
         for bytes in [9000 * 153 * VALUE_BYTES, BODY_BYTES_MAX / 2 * VALUE_BYTES] {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_have_more_room_and_leave_enough_for_a_frame() {
+    fn worker_routes_get_a_larger_budget_share() {
         let shares = |mib: usize| {
             let budget = Budget::new(mib << 20);
             ["/api/v1/jobs", "/api/v1/workers/a:report"]

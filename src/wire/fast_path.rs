@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn group_is_the_only_option_that_is_decoded_here() {
+    fn fast_path_decodes_only_the_group_option() {
         let jobs = vec![
             grouped_job(1, "a"),
             grouped_job(1, "a"),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn submit_of_our_clients_is_read_here_whatever_its_size() {
+    fn fast_path_decodes_submits_of_any_valid_size() {
         for payload in [0, 1, 255, 256, 65_535, 65_536, BODY_BYTES_MAX] {
             assert_eq!(decode_submit(&named::encode(&job(payload))), Some(job(payload)));
         }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_of_our_clients_is_read_here() {
+    fn fast_path_decodes_batches() {
         for count in [0, 1, 15, 16, 1000] {
             let jobs = vec![job(300); count];
             let body = named::encode(&JobsOut { jobs: &jobs, atomic: false });
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_has_the_bytes_that_serde_gives_it() {
+    fn response_encoding_matches_serde() {
         for index in [None, Some(Index(0)), Some(Index(300)), Some(Index(u64::MAX))] {
             for created in [true, false] {
                 let answer = Submitted { id: JobId([9; 16]), created, index };
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_have_the_bytes_that_serde_gives_them() {
+    fn job_encoding_matches_serde() {
         let command = NewJob { body: Body::Command(vec!["true".into()]), ..job(0) };
         let all = [job(0), job(255), job(256), job(65_536), grouped_job(1, "a"), command];
         for count in [0, 1, 15, 16] {
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn results_have_the_bytes_that_serde_gives_them() {
+    fn result_encoding_matches_serde() {
         for results in [0, 1, 15, 16, BATCH_JOBS_MAX].map(accepted_results) {
             let body = encode_submitted_batch(&results).unwrap();
             assert_eq!(body, reply::encode_results(&results, |submitted| *submitted));

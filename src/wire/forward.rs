@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_true_requests_forwarding() {
+    fn forward_key_must_be_true() {
         assert!(is_forwarded(b"\x81\xa7forward\xc3"));
         for body in [&b"\x81\xa7forward\xc2"[..], b"\x81\xa7forward\x01", b"\x81\xa7forw", b""] {
             assert!(!is_forwarded(body), "{body:?}");

@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_carry_their_requests_number() {
+    fn reply_kind_matches_its_request_kind() {
         for (kind, name) in ALL {
             if is_reply(kind) && kind != REFUSED {
                 assert!(is_request(kind & !REPLY_BIT), "{name}");

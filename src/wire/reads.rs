@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_are_added_to_maps_of_any_size() {
+    fn index_is_added_to_maps_of_any_size() {
         for count in [0, 1, 14, 15, 16, 40_u8] {
             let mut body = BytesMut::new();
             put::map(&mut body, usize::from(count));

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_offers_less_memory_than_the_limit() {
+    fn auto_declares_less_memory_than_the_limit() {
         let offered = [100 << 20, 512 << 20, 10 << 30].map(offered_memory);
         assert_eq!(offered, ["50MiB", "384MiB", "9216MiB"]);
     }

@@ -44,14 +44,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_system_that_reports_nothing_is_not_full() {
+    fn file_system_without_statistics_is_not_full() {
         let space = FreeSpace::measure(Path::new("/proc")).unwrap();
         assert_eq!(space, FreeSpace { bytes: None, inodes: None });
         assert!(!space.lacks_inodes());
     }
 
     #[test]
-    fn a_few_inodes_are_too_few() {
+    fn low_inode_count_is_detected() {
         let lacks = |free| FreeSpace { bytes: None, inodes: Some(free) }.lacks_inodes();
         assert_eq!([0, INODES_MIN - 1, INODES_MIN].map(lacks), [true, true, false]);
     }

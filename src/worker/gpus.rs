@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn declaration_is_valid_for_cuda_or_gets_the_right_spelling() {
+    fn invalid_gpu_declaration_gets_a_suggestion() {
         for flag in ["gpu=0,", "gpu=0,0", "gpu=0-1,4-5", "gpu=GPU-8a2f,MIG-77", "mem=1G", "fpga=a"]
         {
             assert_eq!(mistake_for(flag, None), "", "{flag}");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_replace_their_gpu() {
+    fn mig_partitions_replace_their_gpu() {
         let whole = "GPU 0: NVIDIA A100 (UUID: GPU-a)\nGPU 1: NVIDIA A100 (UUID: GPU-b)\n";
         assert_eq!(parse_device_list(whole), ["0", "1"]);
         let parts =

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn job_with_metadata_and_the_most_variables_reaches_the_guard() {
+    fn job_with_metadata_and_maximum_variables_reaches_the_guard() {
         let env = (0..ENV_COUNT_MAX).map(|n| (format!("V{n}"), String::new())).collect_map();
         let mut setup = Setup { env, ..Setup::default() };
         setup.job.meta.insert("task", "charge");
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_cut_at_every_byte_are_put_together_again() {
+    fn frames_split_at_any_byte_are_reassembled() {
         let mut pipe = Vec::new();
         write_frame(&mut pipe, &start(&["a", "b"])).unwrap();
         write_frame(&mut pipe, &Order::Stop).unwrap();
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn prolong_shares_the_pipe_with_the_released_orders() {
+    fn prolong_frames_mix_with_older_order_frames() {
         let (mut frames, prolong) = (Frames::default(), Prolong { fence: Fence(0), lease_ms: 1 });
         frames.push(&encode_frame(&prolong).unwrap());
         frames.push(&encode_frame(&Order::KillAll).unwrap());
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_of_four_gigabytes_is_refused_before_its_body() {
+    fn frame_of_four_gigabytes_is_rejected_before_its_body() {
         let mut frames = Frames::default();
         frames.push(&[0xff; LENGTH_BYTES]);
         assert!(frames.take::<Order>().is_err());
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_frame_is_an_error_and_not_an_end() {
+    fn truncated_frame_is_an_error() {
         let mut pipe = Vec::new();
         write_frame(&mut pipe, &Order::Stop).unwrap();
         pipe.pop();

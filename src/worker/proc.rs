@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_of_a_name_with_brackets_and_blanks_is_read() {
+    fn stat_parses_names_with_parentheses_and_spaces() {
         let stat = Stat { zombie: true, parent: 4, group: 5, session: 6, threads: 1 };
         assert_eq!(parse_stat(b"77 (a) Z 1 (b) Z 4 5 6 0 -1 4194560"), Some(stat));
         assert_eq!(parse_stat(b"77 (sleep) S 4 5"), None);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_is_found_by_its_whole_name() {
+    fn fence_variable_needs_an_exact_name() {
         assert_eq!(parse_fence(b"XRAFTQ_FENCE=1\0RAFTQ_FENCE=8193\0A=b\0"), Some(Fence(8193)));
         assert_eq!(parse_fence(b"RAFTQ_FENCES=1\0RAFTQ_FENCE=x\0"), None);
         assert_eq!(parse_fence(b""), None);

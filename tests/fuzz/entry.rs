@@ -55,11 +55,11 @@ use super::meter;
 pub(crate) const TARGETS: [(&str, fn(&[u8])); 20] = [
     ("backup", backup_file),
     ("bulk", bulk),
-    ("command", command_of_the_log),
+    ("command", log_command),
     ("configuration", configuration_entry),
     ("crontab", typed::crontab_file),
     ("frame", frame),
-    ("handshake", handshake_of_strangers),
+    ("handshake", untrusted_handshake),
     ("http", http_head),
     ("identity", identity_file),
     ("image", image),
@@ -79,7 +79,7 @@ pub(crate) const TARGETS: [(&str, fn(&[u8])); 20] = [
 pub(crate) const SALT: u64 = 7;
 
 /// Flag: repair the checksums before decoding.
-const MEND: u8 = 0x01;
+const FIX_CHECKSUMS: u8 = 0x01;
 
 /// Allowed overhead per MessagePack string: a `String` in a growing vector, or a shared name.
 const TEXT_BYTES: usize = 48;
@@ -157,7 +157,7 @@ fn bulk(input: &[u8]) {
     assert_eq!(BulkMessage::from_frame(&message.to_frame()).as_ref(), Ok(&message));
 }
 
-fn command_of_the_log(input: &[u8]) {
+fn log_command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let Ok(stamped) = bounded(input, || codec::decode(&bytes)) else { return };
     assert_eq!(codec::decode(&codec::encode(&stamped)).as_ref(), Ok(&stamped));
@@ -192,7 +192,7 @@ fn packed(input: &[u8]) {
 }
 
 /// Repairs the checksums of consecutive frames.
-fn mend_frames(stream: &mut [u8]) {
+fn fix_frame_checksums(stream: &mut [u8]) {
     let mut at = 0;
     while let Some((head, rest)) =
         stream.get_mut(at..).and_then(|it| it.split_at_mut_checked(HEADER_BYTES))
@@ -237,8 +237,8 @@ fn frame(input: &[u8]) {
     let (how, rest) = first(input);
     let (step, rest) = first(rest);
     let mut stream = rest.to_vec();
-    if how & MEND != 0 {
-        mend_frames(&mut stream);
+    if how & FIX_CHECKSUMS != 0 {
+        fix_frame_checksums(&mut stream);
     }
     let body_bytes_max = if how & 0x02 == 0 { BODY_BYTES_MAX } else { HELLO_BYTES_MAX };
     let (frames, end) = meter::bounded(
@@ -300,15 +300,15 @@ fn view(of_cluster: bool) -> View {
     }
 }
 
-fn handshake_of_strangers(input: &[u8]) {
+fn untrusted_handshake(input: &[u8]) {
     let (how, rest) = first(input);
     let mut stream = rest.to_vec();
     let Some((preamble, frames)) = stream.split_at_mut_checked(PREAMBLE.len()) else { return };
     if *preamble != PREAMBLE {
         return;
     }
-    if how & MEND != 0 {
-        mend_frames(frames);
+    if how & FIX_CHECKSUMS != 0 {
+        fix_frame_checksums(frames);
     }
     let (frames, _end) = feed(frames, how >> 2, HELLO_BYTES_MAX);
     let Some(frame) = frames.first() else { return };
@@ -373,7 +373,7 @@ fn text_mode(input: &[u8]) {
             received.extend_from_slice(piece.unwrap_or_default());
             while let Some(next) = lines::cut(&mut received, piece.is_none()) {
                 match next {
-                    Next::Line(line) => take_line(&line, is_first),
+                    Next::Line(line) => check_line(&line, is_first),
                     Next::Nothing => return,
                     Next::TooLong => return,
                 }
@@ -385,7 +385,7 @@ fn text_mode(input: &[u8]) {
     bounded(input, talk);
 }
 
-fn take_line(line: &[u8], is_first: bool) {
+fn check_line(line: &[u8], is_first: bool) {
     assert!(line.len() <= LINE_BYTES_MAX, "a line of {} bytes", line.len());
     if is_first && protocol_detection::is_http(line) {
         assert_eq!(line.contains(&b'\n'), false, "one line is one line");
@@ -409,7 +409,7 @@ fn put(disk: &Memory, name: &str, bytes: &[u8]) -> MemoryFile {
 fn identity_file(input: &[u8]) {
     let (how, body) = first(input);
     let mut bytes = body.to_vec();
-    if let Some((sum, body)) = bytes.split_at_mut_checked(4).filter(|_| how & MEND != 0) {
+    if let Some((sum, body)) = bytes.split_at_mut_checked(4).filter(|_| how & FIX_CHECKSUMS != 0) {
         sum.copy_from_slice(&crc32fast::hash(body).to_le_bytes());
     }
     let disk = Memory::default();
@@ -421,7 +421,7 @@ fn identity_file(input: &[u8]) {
 }
 
 /// Repairs the checksums of consecutive records in a segment.
-fn mend_records(bytes: &mut [u8], segment: u64) {
+fn fix_record_checksums(bytes: &mut [u8], segment: u64) {
     let mut at = 0;
     while let Some((head, rest)) =
         bytes.get_mut(at..).and_then(|it| it.split_at_mut_checked(RECORD_BYTES))
@@ -448,8 +448,8 @@ fn log_segments(input: &[u8]) {
     let (one, two) = rest.split_at(cut);
     for (number, part) in (0_u64..).zip([one, two]) {
         let mut bytes = part.to_vec();
-        if how & MEND != 0 {
-            mend_records(&mut bytes, number);
+        if how & FIX_CHECKSUMS != 0 {
+            fix_record_checksums(&mut bytes, number);
         }
         if number == 0 || !bytes.is_empty() {
             put(&disk, &segment_name(number), &bytes);
@@ -468,7 +468,7 @@ fn log_segments(input: &[u8]) {
 }
 
 /// Repairs the checksums of consecutive records in a snapshot file.
-fn mend_snapshot(bytes: &mut [u8]) {
+fn fix_snapshot_checksums(bytes: &mut [u8]) {
     let word = |bytes: &[u8], at: usize| {
         let four = bytes.get(at..at + 4)?;
         Some(u32::from_le_bytes([four[0], four[1], four[2], four[3]]))
@@ -500,8 +500,8 @@ fn mend_snapshot(bytes: &mut [u8]) {
 fn snapshot(input: &[u8]) {
     let (how, rest) = first(input);
     let mut bytes = rest.to_vec();
-    if how & MEND != 0 {
-        mend_snapshot(&mut bytes);
+    if how & FIX_CHECKSUMS != 0 {
+        fix_snapshot_checksums(&mut bytes);
     }
     let disk = Memory::default();
     let file = put(&disk, "snap", &bytes);
@@ -525,7 +525,7 @@ fn snapshot(input: &[u8]) {
 }
 
 /// Repairs the record checksums and the overall hash of a backup.
-fn mend_backup(bytes: &mut [u8]) -> Option<()> {
+fn fix_backup_checksums(bytes: &mut [u8]) -> Option<()> {
     let (body, hash) = bytes.split_last_chunk_mut::<32>()?;
     let mut rest = body.get_mut(12..)?;
     while let Some((head, more)) = rest.split_first_chunk_mut::<8>() {
@@ -541,8 +541,8 @@ fn mend_backup(bytes: &mut [u8]) -> Option<()> {
 fn backup_file(input: &[u8]) {
     let (how, rest) = first(input);
     let mut bytes = rest.to_vec();
-    if how & MEND != 0 {
-        mend_backup(&mut bytes);
+    if how & FIX_CHECKSUMS != 0 {
+        fix_backup_checksums(&mut bytes);
     }
     // A stream has no total length against which to check a record's length.
     let copy = || backup::copy(&mut bytes.as_slice(), &mut std::io::sink());

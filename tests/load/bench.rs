@@ -13,11 +13,11 @@ use crate::support::ports::free_addr;
 use crate::support::repeat::repeat;
 
 fn raftq(args: &[&str]) -> Output {
-    with_seconds_of(300, args)
+    run_time_scaled(300, args)
 }
 
 /// Runs the program with benchmark seconds of this many milliseconds.
-fn with_seconds_of(second_ms: u32, args: &[&str]) -> Output {
+fn run_time_scaled(second_ms: u32, args: &[&str]) -> Output {
     let mut command = Command::new(raftq_binary());
     command.args(args).env("RAFTQ_TEST_BENCH_SECOND_MS", second_ms.to_string()).output().unwrap()
 }
@@ -31,7 +31,7 @@ fn measure(second_ms: u32, args: &[&str]) -> Output {
             || stdout.contains("\"per_s\":0.0")
             || stdout.contains("\"p50_ms\":0.0,")
     };
-    let mut runs = [second_ms, 1000, 1000, 1000].into_iter().map(|ms| with_seconds_of(ms, args));
+    let mut runs = [second_ms, 1000, 1000, 1000].into_iter().map(|ms| run_time_scaled(ms, args));
     runs.find(|out| !is_empty(out)).unwrap_or_else(|| panic!("{args:?} measured nothing"))
 }
 
@@ -77,7 +77,7 @@ fn submits_are_compared_with_the_baseline_and_purged() {
 }
 
 #[test]
-fn loads_are_drawn() {
+fn plot_shows_every_load_level() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench-plot", 1, &["--slots", "0"]);
     let file = cluster.dir().join("latency.svg");
@@ -105,7 +105,7 @@ fn loads_are_drawn() {
 }
 
 #[test]
-fn whole_jobs_are_measured() {
+fn cycle_and_latency_benchmarks_run() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench-jobs", 3, &["--slots", "0"]);
     let addrs = cluster.addrs();
@@ -116,7 +116,7 @@ fn whole_jobs_are_measured() {
 }
 
 #[test]
-fn a_leader_is_killed_and_nothing_acknowledged_is_lost() {
+fn failover_bench_loses_no_acknowledged_job() {
     let _part = exclusive::part();
     let dir = scratch("bench-failover");
     let args = [
@@ -156,7 +156,7 @@ impl Bench {
         Self { child, said }
     }
 
-    fn said(&self) -> String {
+    fn stderr_text(&self) -> String {
         fs::read_to_string(&self.said).unwrap()
     }
 
@@ -184,7 +184,7 @@ impl Bench {
 impl Drop for Bench {
     fn drop(&mut self) {
         if self.child.kill().and_then(|()| self.child.wait()).is_err() || std::thread::panicking() {
-            eprintln!("--- a bench said\n{}", self.said());
+            eprintln!("--- a bench said\n{}", self.stderr_text());
         }
     }
 }
@@ -206,7 +206,7 @@ fn entries(dir: &Path) -> Vec<String> {
 }
 
 /// Lists the unfinished jobs of a benchmark.
-fn left(cluster: &Cluster) -> String {
+fn unfinished_jobs(cluster: &Cluster) -> String {
     let list = |status| cluster.ok(&["list", "--queue", "bench", "--status", status, "--json"]);
     list("pending") + &list("running")
 }
@@ -238,8 +238,8 @@ fn stopped_bench_cancels_jobs_and_stops_its_baseline() {
         let children = bench.children(floor_nodes);
         bench.signal(signal);
         assert_eq!(bench.end(), Some(code), "{args:?}");
-        assert_eq!(left(&cluster), "", "{args:?}");
-        assert!(!bench.said().contains("Left behind"), "{args:?}");
+        assert_eq!(unfinished_jobs(&cluster), "", "{args:?}");
+        assert!(!bench.stderr_text().contains("Left behind"), "{args:?}");
         until_ended(&children);
         if floor_nodes > 0 {
             assert_eq!(entries(&floor), [""; 0], "{args:?}");
@@ -250,7 +250,7 @@ fn stopped_bench_cancels_jobs_and_stops_its_baseline() {
 
 /// A cluster keeps a limited number of finished jobs, and purges the oldest from any queue.
 #[test]
-fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
+fn bench_does_not_evict_other_results() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench-keeps", 1, &["--slots", "1", "--finished-keep", "5000"]);
     let (dir, addrs) = (scratch("bench-keeps"), cluster.addrs());
@@ -283,12 +283,12 @@ fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
 #[test]
 fn a_bench_whose_leader_is_killed_cancels_its_jobs() {
     let _part = exclusive::part();
-    repeat("kill the leader of a benchmark", 3, cancels_without_its_leader);
+    repeat("kill the leader of a benchmark", 3, check_cancel_after_leader_kill);
 }
 
 /// Returns `Err` if there was an election before the kill. The benchmark may then be connected to
 /// a follower.
-fn cancels_without_its_leader() -> Result<(), &'static str> {
+fn check_cancel_after_leader_kill() -> Result<(), &'static str> {
     let mut cluster = Cluster::start("bench-broken", 3, &["--slots", "0"]);
     let before = until("a leader", || cluster.status());
     let (dir, addrs) = (scratch("bench-broken"), cluster.addrs());
@@ -304,15 +304,15 @@ fn cancels_without_its_leader() -> Result<(), &'static str> {
     }
     cluster.kill(usize::try_from(before["leader"].as_u64().unwrap()).unwrap());
     assert_eq!(bench.end(), Some(1));
-    assert!(!bench.said().contains("Left behind"));
-    assert_eq!(left(&cluster), "");
+    assert!(!bench.stderr_text().contains("Left behind"));
+    assert_eq!(unfinished_jobs(&cluster), "");
     assert_eq!(entries(&floor), [""; 0]);
     fs::remove_dir_all(&dir).unwrap();
     Ok(())
 }
 
 #[test]
-fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
+fn second_signal_exits_immediately_and_explains_the_cleanup() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench-hurried", 1, &["--slots", "0"]);
     let (dir, addrs) = (scratch("bench-hurried"), cluster.addrs());
@@ -323,14 +323,14 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
     // A frozen node does not respond to the cancel requests.
     cluster.signal(1, "STOP");
     bench.signal("-TERM");
-    until("its word that it stops", || bench.said().contains("stopping").then_some(()));
+    until("its word that it stops", || bench.stderr_text().contains("stopping").then_some(()));
     bench.signal("-INT");
     assert_eq!(bench.end(), Some(143));
-    let said = bench.said();
+    let said = bench.stderr_text();
     until_ended(&children);
     assert!(!entries(&dir).iter().any(|name| name.starts_with("raftq-floor")), "{said}");
     cluster.signal(1, "CONT");
-    assert_ne!(left(&cluster), "");
+    assert_ne!(unfinished_jobs(&cluster), "");
     assert!(said.contains("Left behind"), "{said}");
     let advice = said.lines().find(|line| line.contains("xargs")).unwrap();
     let program = format!("raftq() {{ {} \"$@\"; }}; ", harness::quoted(raftq_binary()));
@@ -338,7 +338,7 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
     until("nothing is left", || {
         let done = Command::new("sh").args(["-c", &format!("{program}{advice}")]).output().unwrap();
         assert!(done.status.success(), "{advice}");
-        left(&cluster).is_empty().then_some(())
+        unfinished_jobs(&cluster).is_empty().then_some(())
     });
     fs::remove_dir_all(&dir).unwrap();
 }
@@ -360,7 +360,7 @@ fn stopped_failover_bench_cleans_up() {
 }
 
 #[test]
-fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
+fn killed_bench_leaves_no_nodes_and_the_next_run_removes_its_data() {
     let _part = exclusive::part();
     let dir = scratch("bench-killed");
     let data = dir.join("data");
@@ -390,7 +390,7 @@ fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
 }
 
 #[test]
-fn impossible_measurement_is_reported() {
+fn invalid_bench_arguments_are_reported() {
     let _part = exclusive::part();
     let nobody = free_addr();
     for (args, code, word) in [

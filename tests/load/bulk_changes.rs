@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::exclusive;
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::repeat::repeat;
 
 /// The size of the backlog that is changed through leader kills.
@@ -59,7 +59,7 @@ fn through_leader_kill(
     let status = until("a leader", || cluster.status());
     let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
     let read = |number, consistency, addr: &str| {
-        let options = CallOptions::timeout(PATIENCE).node(addr);
+        let options = CallOptions::timeout(WAIT_TIMEOUT).node(addr);
         match client.read(Request::GetJob { id: id(number) }, consistency, options).unwrap() {
             (Reply::Job(job), index) => (job.status == Status::Cancelled, index),
             other => panic!("{other:?}"),
@@ -77,7 +77,7 @@ fn through_leader_kill(
                 (is_cancelled, index) if is_cancelled == was_cancelled => unchanged = index,
                 (_, changed) => return (unchanged, changed),
             }
-            assert!(since.elapsed() < 2 * PATIENCE, "job {number} does not change");
+            assert!(since.elapsed() < 2 * WAIT_TIMEOUT, "job {number} does not change");
         }
     };
 
@@ -92,7 +92,7 @@ fn through_leader_kill(
 
     let end = end_of_term(cluster, status["term"].as_u64().unwrap(), start);
     cluster.spawn(leader);
-    cluster.wait_whole();
+    cluster.wait_connected();
     if (started..=unfinished).contains(&end) {
         return Ok(());
     }

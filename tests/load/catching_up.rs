@@ -35,7 +35,7 @@ fn catches_up_in_one_term() -> Result<(), String> {
     assert!(window <= 1000, "{window} entries in memory");
     assert!(metric(&cluster, leader, "raftq_snapshots_written_total") >= 1);
     cluster.spawn(behind);
-    cluster.wait_whole();
+    cluster.wait_connected();
     // Nodes compute a digest every 64 entries, and a batch is a single entry.
     for _ in 0..70 {
         cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);

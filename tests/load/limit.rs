@@ -40,7 +40,7 @@ impl Limited {
     }
 
     /// Describes the mechanism of the limit.
-    pub(crate) fn how(&self) -> &str {
+    pub(crate) fn mechanism(&self) -> &str {
         &self.how
     }
 

@@ -54,7 +54,7 @@ fn own_ticks() -> u64 {
 }
 
 /// Measures the CPU usage of other processes for one second, in percent.
-fn taken_percent() -> u64 {
+fn foreign_cpu_percent() -> u64 {
     let (before, own) = (ticks(), own_ticks());
     thread::sleep(Duration::from_secs(1));
     let (after, own) = (ticks(), own_ticks().saturating_sub(own));
@@ -63,12 +63,12 @@ fn taken_percent() -> u64 {
 
 impl Machine {
     /// Measures in the background until the result is dropped.
-    pub(crate) fn watched() -> Self {
+    pub(crate) fn monitored() -> Self {
         let peak_percent = Arc::new(AtomicU64::new(0));
         let peak = Arc::downgrade(&peak_percent);
         thread::spawn(move || {
             while let Some(peak) = peak.upgrade() {
-                peak.fetch_max(taken_percent(), Ordering::Relaxed);
+                peak.fetch_max(foreign_cpu_percent(), Ordering::Relaxed);
             }
         });
         let has_stalled = Arc::new(AtomicBool::new(false));
@@ -90,7 +90,7 @@ impl Machine {
     }
 
     /// Returns whether there was no election. An election fails the test unless it is tolerated.
-    pub(crate) fn elected_nobody(&self, is_same_term: bool) -> bool {
+    pub(crate) fn had_no_election(&self, is_same_term: bool) -> bool {
         if is_same_term {
             return true;
         }
@@ -104,7 +104,7 @@ impl Machine {
     /// Describes the other load that explains an election, and fails the test if there was none.
     fn other_load(&self) -> String {
         // During this second, the measurement that covers the election also completes.
-        let percent = taken_percent().max(self.peak_percent.load(Ordering::Relaxed));
+        let percent = foreign_cpu_percent().max(self.peak_percent.load(Ordering::Relaxed));
         if self.has_stalled.load(Ordering::Relaxed) {
             return format!("the host stalled for {STALL:?} or longer. Run it again.");
         }

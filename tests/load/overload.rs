@@ -24,7 +24,7 @@ use crate::exclusive;
 use crate::limit::Limited;
 use crate::machine::Machine;
 use crate::support::harness::{Cluster, until};
-use crate::support::raw::{Guest, encoded, now};
+use crate::support::raw::{RawConnection, encoded, now};
 use crate::support::repeat::try_repeat;
 
 const NODE_BYTES_MAX: u64 = 512 << 20;
@@ -46,7 +46,7 @@ const TRIES_MAX: u32 = 4;
 const RECOVERED: Duration = Duration::from_secs(5);
 
 /// Returns the duration of the overload, if `.ci/long overload` has set it.
-fn proof_secs() -> Option<u64> {
+fn long_run_secs() -> Option<u64> {
     std::env::var("RAFTQ_OVERLOAD_SECS").ok().and_then(|it| it.parse().ok())
 }
 
@@ -59,12 +59,12 @@ fn submit(corr: u32) -> (JobId, Vec<u8>) {
 
 /// Counts of the responses.
 #[derive(Default)]
-struct Told {
+struct ResponseCounts {
     acknowledged: u64,
     refused: BTreeMap<&'static str, u64>,
 }
 
-impl Told {
+impl ResponseCounts {
     fn add(&mut self, other: Self) {
         self.acknowledged += other.acknowledged;
         for (code, count) in other.refused {
@@ -74,13 +74,13 @@ impl Told {
 }
 
 /// Reads replies until `stop` is set and none is outstanding. Sends acknowledged ids to `acks`.
-fn hear(
-    mut guest: Guest,
+fn read_responses(
+    mut guest: RawConnection,
     acks: &Sender<JobId>,
     in_flight: &AtomicUsize,
     stop: &AtomicBool,
-) -> Told {
-    let mut told = Told::default();
+) -> ResponseCounts {
+    let mut told = ResponseCounts::default();
     loop {
         if stop.load(Ordering::SeqCst) && in_flight.load(Ordering::SeqCst) == 0 {
             return told;
@@ -102,9 +102,14 @@ fn hear(
 }
 
 /// Submits on every connection for `time`, at the fixed rate `per_s` or else in a closed loop.
-fn load(addr: &str, time: Duration, per_s: Option<u64>, acks: &Sender<JobId>) -> (u64, Told) {
+fn load(
+    addr: &str,
+    time: Duration,
+    per_s: Option<u64>,
+    acks: &Sender<JobId>,
+) -> (u64, ResponseCounts) {
     let mut offered = 0;
-    let mut told = Told::default();
+    let mut told = ResponseCounts::default();
     thread::scope(|scope| {
         let runs: Vec<_> = (0..CONNECTIONS)
             .map(|_| scope.spawn(|| one_connection(addr, time, per_s, acks)))
@@ -129,7 +134,7 @@ fn overload(
     mut capacity: u64,
     acks: &Sender<JobId>,
     total: &mut u64,
-) -> (u64, Told) {
+) -> (u64, ResponseCounts) {
     let mut last = None;
     let tried = try_repeat("overload the cluster", TRIES_MAX, || {
         let addr = cluster.addr(cluster.leader());
@@ -153,16 +158,16 @@ fn one_connection(
     time: Duration,
     per_s: Option<u64>,
     acks: &Sender<JobId>,
-) -> (u64, Told) {
-    let guest = Guest::client(addr);
+) -> (u64, ResponseCounts) {
+    let guest = RawConnection::client(addr);
     let mut stream = guest.stream.try_clone().unwrap();
     let (in_flight, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
-        let hearing = scope.spawn(|| hear(guest, acks, &in_flight, &stop));
+        let hearing = scope.spawn(|| read_responses(guest, acks, &in_flight, &stop));
         let (start, mut sent) = (now(), 0_u64);
         while start.elapsed() < time {
             let due = match per_s {
-                Some(per_s) => due(start, per_s / CONNECTIONS as u64).saturating_sub(sent),
+                Some(per_s) => submits_due(start, per_s / CONNECTIONS as u64).saturating_sub(sent),
                 None => (CLOSED_LOOP.saturating_sub(in_flight.load(Ordering::SeqCst))) as u64,
             };
             let mut bytes = Vec::new();
@@ -182,7 +187,7 @@ fn one_connection(
     })
 }
 
-fn due(start: Instant, per_s: u64) -> u64 {
+fn submits_due(start: Instant, per_s: u64) -> u64 {
     u64::try_from(start.elapsed().as_millis()).unwrap() * per_s / 1000
 }
 
@@ -218,15 +223,15 @@ fn drain(addrs: &str, acks: &Receiver<JobId>) -> u64 {
 #[test]
 fn triple_load_is_rejected_without_a_crash() {
     let _machine = exclusive::machine();
-    let machine = match proof_secs() {
-        Some(_) => Machine::watched(),
+    let machine = match long_run_secs() {
+        Some(_) => Machine::monitored(),
         None => Machine::too_slow("its nodes are not optimised; .ci/long overload proves it"),
     };
     let flags = ["--slots", "0", "--resident-max", "160MiB", "--finished-bytes", "64MiB"];
     let cluster = Cluster::start_exactly("overload", 3, &flags, false);
     let limits: Vec<Limited> =
         cluster.ids().into_iter().map(|id| Limited::new(cluster.pid(id), NODE_BYTES_MAX)).collect();
-    println!("each node has {} MiB: {}", NODE_BYTES_MAX >> 20, limits.first().unwrap().how());
+    println!("each node has {} MiB: {}", NODE_BYTES_MAX >> 20, limits.first().unwrap().mechanism());
     // Real load comes from other machines, so it must not take CPU time from the nodes. Threads
     // started from here inherit the priority.
     rustix::process::nice(10).expect("one may always be nicer");
@@ -235,14 +240,14 @@ fn triple_load_is_rejected_without_a_crash() {
     let kept = thread::scope(|scope| {
         let addrs = cluster.addrs();
         let draining = scope.spawn(move || drain(&addrs, &acknowledged));
-        let measured = Duration::from_secs(if proof_secs().is_some() { 4 } else { 2 });
+        let measured = Duration::from_secs(if long_run_secs().is_some() { 4 } else { 2 });
         // A stall lowers a measurement so much that three times its rate may not be an overload.
         let measure = || load(cluster.addr(cluster.leader()), measured, None, &acks).1.acknowledged;
         let (first, second) = (measure(), measure());
         let capacity = first.max(second) / measured.as_secs();
         let mut total = first + second;
         println!("capacity: {capacity} acknowledged submits/s in a closed loop");
-        let time = Duration::from_secs(proof_secs().unwrap_or(5));
+        let time = Duration::from_secs(long_run_secs().unwrap_or(5));
         let (offered, told) = overload(&cluster, time, capacity, &acks, &mut total);
         let stopped = now();
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
@@ -261,7 +266,7 @@ fn triple_load_is_rejected_without_a_crash() {
         assert!(told.acknowledged > 0, "overloaded, and nothing was taken");
         let others = told.refused.keys().any(|code| ["NOT_LEADER", "UNAVAILABLE"].contains(code));
         // These error codes mean that the cluster lost its leader.
-        if machine.elected_nobody(!others) {
+        if machine.had_no_election(!others) {
             assert!(
                 told.refused.contains_key("RESOURCE_EXHAUSTED"),
                 "three times too much, and no refusal"
@@ -275,6 +280,6 @@ fn triple_load_is_rejected_without_a_crash() {
     for (id, limit) in cluster.ids().into_iter().zip(&limits) {
         println!("node {id}: {}", limit.used(cluster.pid(id)));
     }
-    cluster.wait_whole();
-    machine.elected_nobody(until("a leader", || cluster.status())["term"] == term);
+    cluster.wait_connected();
+    machine.had_no_election(until("a leader", || cluster.status())["term"] == term);
 }

@@ -13,7 +13,7 @@ use crate::support::certificates::{Process, assert_contains, exits};
 use crate::support::harness::{ALLOW_HUGE_PAGES, Cluster, until};
 use crate::support::http::{self, Answer};
 use crate::support::probe::{add_token, wait_listening};
-use crate::support::raw::{Guest, any_frame, dial, encoded};
+use crate::support::raw::{RawConnection, any_frame, dial, encoded};
 
 const MEMORY_BYTES: usize = 512 << 20;
 const CONCURRENT: usize = 16;
@@ -41,7 +41,7 @@ impl CappedNode {
         capped.stderr(fs::File::create(cluster.dir().join("node1.log")).unwrap());
         let process = Process(capped.spawn().unwrap());
         wait_listening(&cluster, 1);
-        cluster.wait_whole();
+        cluster.wait_connected();
         Self { process, cluster }
     }
 
@@ -226,12 +226,12 @@ fn idle_connections_do_not_keep_the_memory_of_their_frames() {
     let node = CappedNode::start();
     let frame = encoded(&any_frame(Request::ListWorkers.kind(), 0, 0, 1, vec![0xc1; 4 << 20]));
     let connect = |_| {
-        let mut guest = Guest::client(node.cluster.addr(1));
+        let mut guest = RawConnection::client(node.cluster.addr(1));
         guest.stream.write_all(&frame).unwrap();
         assert!(matches!(guest.reply(), Some((1, Reply::Refused(_)))));
         guest
     };
-    let _idle: Vec<Guest> = (0..MEMORY_BYTES / frame.len() + 1).map(connect).collect();
+    let _idle: Vec<RawConnection> = (0..MEMORY_BYTES / frame.len() + 1).map(connect).collect();
     node.assert_up();
 }
 

@@ -18,7 +18,7 @@ const JOBS: usize = 50;
 const LEADER_STALL: Duration = Duration::from_millis(500);
 
 #[test]
-fn worker_killed_with_fifty_jobs_loses_them_to_another_within_five_seconds() {
+fn fifty_jobs_of_a_killed_worker_are_reassigned_within_five_seconds() {
     let _machine = exclusive::machine();
     repeat("reassign fifty jobs within 5 s", 3, reassign_fifty_jobs);
 }

@@ -156,7 +156,7 @@ fn uses_of(words: &[&str], is_checked: impl Fn(&Source) -> bool) -> Vec<String> 
 }
 
 #[test]
-fn imports_go_down_only() {
+fn modules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
     for source in
         sources().iter().filter(|source| source.module != "lib" && !source.is_queue_test())
@@ -213,7 +213,7 @@ fn imports_are_found_in_folders_and_groups() {
 }
 
 #[test]
-fn files_do_not_import_each_other_in_circles() {
+fn files_have_no_import_cycles() {
     let mut sources = sources();
     sources.retain(|it| it.module != "compat" && !MAY_HAVE_CYCLES.contains(&it.module.as_str()));
     let files: BTreeSet<&Path> = sources.iter().map(|it| it.path.as_path()).collect();
@@ -323,7 +323,7 @@ fn every_file_starts_with_a_doc_comment() {
 }
 
 #[test]
-fn nothing_unfinished_or_silenced_is_left() {
+fn source_has_no_todos_or_silenced_lints() {
     let mut faults = Vec::new();
     for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
@@ -347,7 +347,7 @@ fn only_the_spawn_module_is_unsafe() {
 }
 
 #[test]
-fn modules_are_found_wherever_a_line_names_them() {
+fn module_paths_are_extracted_from_a_line() {
     assert_eq!(modules_named("use crate::jobs::job::Job;"), ["jobs"]);
     assert_eq!(modules_named("fn f(a: crate::wire::A, b: crate::raft::B)"), ["wire", "raft"]);
     assert_eq!(modules_named("use crate::{jobs::job::Job};"), [""], "a group hides its modules");

@@ -71,15 +71,15 @@ impl World {
         }
     }
 
-    fn hears(&mut self, addr: &str, refusal: Refusal) -> Option<Result<Reply, Error>> {
-        self.replies(addr, Reply::Refused(refusal))
+    fn receive_rejection(&mut self, addr: &str, refusal: Refusal) -> Option<Result<Reply, Error>> {
+        self.receive_reply(addr, Reply::Refused(refusal))
     }
 
-    fn replies(&mut self, addr: &str, reply: Reply) -> Option<Result<Reply, Error>> {
+    fn receive_reply(&mut self, addr: &str, reply: Reply) -> Option<Result<Reply, Error>> {
         self.call.answered(&mut self.cluster, &Addr::from(addr), reply, self.now)
     }
 
-    fn loses(&mut self, addr: &str, was_sent: bool) {
+    fn lose_connection(&mut self, addr: &str, was_sent: bool) {
         self.call.lost(&mut self.cluster, &Addr::from(addr), was_sent, "it broke", self.now);
     }
 
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    fn ends_with(&mut self) -> Error {
+    fn error_at_deadline(&mut self) -> Error {
         self.now = self.call.deadline();
         match self.step() {
             Step::Fail(error) => error,
@@ -102,21 +102,21 @@ impl World {
 }
 
 #[test]
-fn hint_is_followed_at_once_without_a_pause() {
+fn leader_hint_is_followed_immediately() {
     let mut world = World::new(submit(), 1);
     assert_eq!(world.sends_to(), "a");
-    assert_eq!(world.hears("a", Refusal::not_leader(hint("c", 5))), None);
+    assert_eq!(world.receive_rejection("a", Refusal::not_leader(hint("c", 5))), None);
     assert_eq!(world.pause(), Duration::ZERO);
     assert_eq!(world.sends_to(), "c");
     let done = Submitted { id: JobId([7; 16]), created: true, index: None };
-    assert_eq!(world.replies("c", Reply::Submitted(done)), Some(Ok(Reply::Submitted(done))));
+    assert_eq!(world.receive_reply("c", Reply::Submitted(done)), Some(Ok(Reply::Submitted(done))));
 }
 
 #[test]
 fn hint_to_an_unknown_node_is_followed() {
     let mut world = World::new(submit(), 1);
     world.sends_to();
-    world.hears("a", Refusal::not_leader(hint("elsewhere", 5)));
+    world.receive_rejection("a", Refusal::not_leader(hint("elsewhere", 5)));
     assert_eq!(world.sends_to(), "elsewhere");
 }
 
@@ -126,35 +126,35 @@ fn hint_of_a_lower_term_is_not_followed() {
     world.cluster.learn(&hint("b", 9));
     assert_eq!(world.sends_to(), "b");
     // The leader of term 9 is gone, and a stale node still reports term 8.
-    assert_eq!(world.hears("b", Refusal::not_leader(hint("a", 8))), None);
+    assert_eq!(world.receive_rejection("b", Refusal::not_leader(hint("a", 8))), None);
     assert!(world.pause() > Duration::ZERO, "no leader is known: it pauses");
     assert_eq!(world.cluster.leader(), None, "the old hint is not believed");
     assert_ne!(world.sends_to(), "b", "the round goes on");
 }
 
 #[test]
-fn old_hint_leads_to_the_newer_leader_that_is_known() {
+fn stale_hint_yields_to_a_known_newer_leader() {
     let mut world = World::new(submit(), 3);
     assert_eq!(world.sends_to(), "a");
     // Meanwhile another call has learnt of the leader of term 9.
     world.cluster.learn(&hint("c", 9));
-    world.hears("a", Refusal::not_leader(hint("b", 8)));
+    world.receive_rejection("a", Refusal::not_leader(hint("b", 8)));
     assert_eq!(world.pause(), Duration::ZERO);
     assert_eq!(world.sends_to(), "c");
 }
 
 #[test]
-fn nodes_that_disagree_are_left_alone_after_three_hops() {
+fn redirect_loop_backs_off_after_three_hops() {
     let mut world = World::new(submit(), 5);
     let mut at = world.sends_to();
     for hop in 0..HOPS_MAX {
         let other = if at == "a" { "b" } else { "a" };
-        world.hears(&at, Refusal::not_leader(hint(other, 5)));
+        world.receive_rejection(&at, Refusal::not_leader(hint(other, 5)));
         assert_eq!(world.pause(), Duration::ZERO, "hop {hop}");
         at = world.sends_to();
     }
     let other = if at == "a" { "b" } else { "a" };
-    world.hears(&at, Refusal::not_leader(hint(other, 5)));
+    world.receive_rejection(&at, Refusal::not_leader(hint(other, 5)));
     let Step::Wait { until } = world.step() else { panic!("it hopped once more") };
     assert!(until.since(world.now) <= PAUSE_MIN);
 }
@@ -183,7 +183,7 @@ fn leader_in_welcome_avoids_a_redirect() {
 }
 
 #[test]
-fn node_reached_in_place_of_a_silent_leader_is_asked() {
+fn another_node_is_used_when_the_leader_is_slow_to_connect() {
     let mut world = World::new(submit(), 1);
     world.cluster.learn(&hint("b", 4));
     let Step::Reach(addrs) = world.step() else { panic!() };
@@ -198,7 +198,7 @@ fn retry_honours_retry_after() {
     for seed in 0..100 {
         let mut world = World::new(submit(), seed);
         assert_eq!(world.sends_to(), "a");
-        world.hears("a", Refusal::exhausted("full", 300));
+        world.receive_rejection("a", Refusal::exhausted("full", 300));
         let pause = world.pause();
         assert!(pause >= Duration::from_millis(300), "{pause:?}");
         assert!(pause <= Duration::from_millis(300) + PAUSE_MIN, "{pause:?}");
@@ -207,12 +207,12 @@ fn retry_honours_retry_after() {
 }
 
 #[test]
-fn node_without_a_leader_is_left_for_the_next_after_a_pause() {
+fn leaderless_node_is_skipped_after_a_pause() {
     let mut world = World::new(submit(), 2);
     assert_eq!(world.sends_to(), "a");
-    world.hears("a", Refusal::unavailable("an election is on"));
+    world.receive_rejection("a", Refusal::unavailable("an election is on"));
     assert_eq!(world.sends_to(), "b");
-    world.hears("b", Refusal::unavailable("an election is on"));
+    world.receive_rejection("b", Refusal::unavailable("an election is on"));
     assert_eq!(world.sends_to(), "c");
 }
 
@@ -235,7 +235,7 @@ fn pauses_double_with_full_jitter_up_to_the_cap() {
             for n in 0..longest.len() {
                 let addr = world.sends_to();
                 world.now = Moment(now);
-                world.hears(&addr, refusal.clone());
+                world.receive_rejection(&addr, refusal.clone());
                 let pause = world.pause();
                 longest[n] = longest[n].max(pause);
                 shortest[n] = shortest[n].min(pause);
@@ -257,7 +257,7 @@ fn same_seed_gives_the_same_decisions() {
         (0..6)
             .map(|_| {
                 let addr = world.sends_to();
-                world.loses(&addr, false);
+                world.lose_connection(&addr, false);
                 (addr, world.pause())
             })
             .collect::<Vec<_>>()
@@ -267,13 +267,13 @@ fn same_seed_gives_the_same_decisions() {
 }
 
 #[test]
-fn submit_that_was_sent_and_lost_is_unknown_when_the_time_is_over() {
+fn lost_submit_has_an_unknown_outcome_at_the_deadline() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
+    world.lose_connection(&addr, true);
     let addr = world.sends_to();
-    world.hears(&addr, Refusal::unavailable("no leader"));
-    let error = world.ends_with();
+    world.receive_rejection(&addr, Refusal::unavailable("no leader"));
+    let error = world.error_at_deadline();
     assert!(matches!(error, Error::Unknown(_)), "{error}");
     assert_eq!(error.ids(), [JobId([7; 16])]);
     assert_eq!(error.attempts(), 2);
@@ -281,7 +281,7 @@ fn submit_that_was_sent_and_lost_is_unknown_when_the_time_is_over() {
 }
 
 #[test]
-fn submit_is_not_repeated_later_than_fifty_seconds_after_it_may_have_been_done() {
+fn submit_with_an_unknown_outcome_is_retried_for_at_most_fifty_seconds() {
     let hour = Moment(3_600_000);
     for (request, is_bounded) in [(submit(), true), (cancel(), false)] {
         let mut world = World::new(request, 1);
@@ -289,13 +289,13 @@ fn submit_is_not_repeated_later_than_fifty_seconds_after_it_may_have_been_done()
         world.call = Call::new(request, None, &mut world.cluster, world.now, hour);
         let addr = world.sends_to();
         world.now = world.now.after(Duration::from_secs(2));
-        world.hears(&addr, Refusal::unavailable("no leader"));
+        world.receive_rejection(&addr, Refusal::unavailable("no leader"));
         assert_eq!(world.call.deadline(), hour, "nothing was done yet");
         let addr = world.sends_to();
         let ends = if is_bounded { world.now.after(Duration::from_secs(50)) } else { hour };
         for _ in 0..2 {
             world.now = world.now.after(Duration::from_secs(2));
-            world.loses(&addr, true);
+            world.lose_connection(&addr, true);
             assert_eq!(world.call.deadline(), ends, "counted from the begin of the first such try");
             world.sends_to();
         }
@@ -306,72 +306,72 @@ fn submit_is_not_repeated_later_than_fifty_seconds_after_it_may_have_been_done()
 fn submit_that_was_never_sent_fails_definitely() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.loses(&addr, false);
-    let error = world.ends_with();
+    world.lose_connection(&addr, false);
+    let error = world.error_at_deadline();
     assert!(matches!(error, Error::Timeout(_)) && error.is_definite(), "{error}");
 
     let mut world = World::new(submit(), 1);
     let Step::Reach(_) = world.step() else { panic!() };
     world.call.unreached(&mut world.cluster, "refused".into(), false, world.now);
-    let error = world.ends_with();
+    let error = world.error_at_deadline();
     assert!(matches!(error, Error::Unreachable(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
 #[test]
-fn submit_undecided_at_the_leader_is_unknown() {
+fn submit_that_times_out_at_the_leader_has_an_unknown_outcome() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.hears(&addr, Refusal::deadline_exceeded());
+    world.receive_rejection(&addr, Refusal::deadline_exceeded());
     let addr = world.sends_to();
-    world.hears(&addr, Refusal::exhausted("full", 1));
-    assert!(matches!(world.ends_with(), Error::Unknown(_)));
+    world.receive_rejection(&addr, Refusal::exhausted("full", 1));
+    assert!(matches!(world.error_at_deadline(), Error::Unknown(_)));
 }
 
 #[test]
-fn submit_that_waited_its_time_out_unproposed_is_refused_definitely() {
+fn unproposed_submit_times_out_definitely() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.hears(&addr, Refusal { unknown: false, ..Refusal::deadline_exceeded() });
-    let error = world.ends_with();
+    world.receive_rejection(&addr, Refusal { unknown: false, ..Refusal::deadline_exceeded() });
+    let error = world.error_at_deadline();
     assert!(matches!(&error, Error::Refused { refusal, .. } if !refusal.unknown), "{error}");
 }
 
 #[test]
-fn read_is_never_unknown() {
+fn lost_read_is_a_plain_timeout() {
     let mut world = World::new(Request::GetJob { id: JobId([7; 16]) }, 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
-    let error = world.ends_with();
+    world.lose_connection(&addr, true);
+    let error = world.error_at_deadline();
     assert!(matches!(error, Error::Timeout(_)), "{error}");
 }
 
 #[test]
-fn later_rejection_does_not_settle_an_unknown_attempt() {
+fn later_rejection_does_not_resolve_an_unknown_outcome() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
+    world.lose_connection(&addr, true);
     let addr = world.sends_to();
-    let answer = world.hears(&addr, Refusal::invalid("odd"));
+    let answer = world.receive_rejection(&addr, Refusal::invalid("odd"));
     assert!(matches!(answer, Some(Err(Error::Unknown(_)))), "{answer:?}");
 }
 
 #[test]
-fn refusal_by_the_jobs_own_id_settles_an_unknown_try() {
+fn already_exists_resolves_an_unknown_outcome() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
+    world.lose_connection(&addr, true);
     let addr = world.sends_to();
-    let answer = world.hears(&addr, Refusal::already_exists("other content"));
+    let answer = world.receive_rejection(&addr, Refusal::already_exists("other content"));
     let Some(Err(Error::Refused { refusal, .. })) = answer else { panic!("{answer:?}") };
     assert_eq!(refusal.code, Code::AlreadyExists);
 }
 
 #[test]
-fn pause_beyond_the_deadline_ends_the_call_at_once() {
+fn retry_delay_beyond_the_deadline_fails_immediately() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.hears(&addr, Refusal::exhausted("full for long", TEN_SECONDS + 1));
+    world.receive_rejection(&addr, Refusal::exhausted("full for long", TEN_SECONDS + 1));
     let Step::Fail(error) = world.step() else { panic!("it waits in vain") };
     assert!(
         matches!(&error, Error::Refused { refusal, .. } if refusal.code == Code::ResourceExhausted)
@@ -379,18 +379,18 @@ fn pause_beyond_the_deadline_ends_the_call_at_once() {
 }
 
 #[test]
-fn last_second_is_used_for_another_try() {
+fn backoff_is_shortened_to_fit_before_the_deadline() {
     for seed in 0..50 {
         let mut world = World::new(submit(), seed);
         for _ in 0..8 {
             let addr = world.sends_to();
             world.now = Moment(1000);
-            world.hears(&addr, Refusal::unavailable("none"));
+            world.receive_rejection(&addr, Refusal::unavailable("none"));
         }
         world.now = Moment(1000);
         let addr = world.sends_to();
         world.now = Moment(1000 + TEN_SECONDS - 900);
-        world.hears(&addr, Refusal::unavailable("none"));
+        world.receive_rejection(&addr, Refusal::unavailable("none"));
         assert!(world.pause() <= Duration::from_millis(900));
         world.sends_to();
         assert!(world.now < world.call.deadline());
@@ -401,9 +401,9 @@ fn last_second_is_used_for_another_try() {
 fn leaderless_and_unreachable_are_distinguished() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    world.hears(&addr, Refusal::not_leader(hint("gone", 3)));
+    world.receive_rejection(&addr, Refusal::not_leader(hint("gone", 3)));
     world.call.unreached(&mut world.cluster, "gone: connection refused".into(), false, world.now);
-    let error = world.ends_with();
+    let error = world.error_at_deadline();
     assert!(matches!(error, Error::NoLeader(_)), "{error}");
     assert_eq!(error.leader().map(|hint| hint.addr.as_str()), Some("gone"));
 }
@@ -412,15 +412,15 @@ fn leaderless_and_unreachable_are_distinguished() {
 fn mismatched_response_is_rejected() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
-    assert_eq!(world.replies(&addr, Reply::Pong), None);
+    assert_eq!(world.receive_reply(&addr, Reply::Pong), None);
     let addr = world.sends_to();
     let other = Submitted { id: JobId([8; 16]), created: true, index: None };
-    assert_eq!(world.replies(&addr, Reply::Submitted(other)), None);
-    assert!(matches!(world.ends_with(), Error::Unknown(_)));
+    assert_eq!(world.receive_reply(&addr, Reply::Submitted(other)), None);
+    assert!(matches!(world.error_at_deadline(), Error::Unknown(_)));
 }
 
 #[test]
-fn node_is_given_the_time_it_may_take_and_no_more() {
+fn per_try_timeout_depends_on_the_request() {
     let patience = |request| {
         let mut world = World::new(request, 1);
         let Step::Reach(addrs) = world.step() else { panic!() };
@@ -442,18 +442,18 @@ fn node_is_given_the_time_it_may_take_and_no_more() {
 }
 
 #[test]
-fn unanswered_try_goes_elsewhere_at_once() {
+fn unanswered_request_moves_to_another_node_immediately() {
     let mut world = World::new(submit(), 1);
     world.cluster.learn(&hint("b", 2));
     assert_eq!(world.sends_to(), "b");
     world.call.unanswered(&mut world.cluster, &"b".into(), true, world.now);
     assert_eq!(world.pause(), Duration::ZERO);
     assert_ne!(world.sends_to(), "b");
-    assert!(matches!(world.ends_with(), Error::Unknown(_)));
+    assert!(matches!(world.error_at_deadline(), Error::Unknown(_)));
 }
 
 #[test]
-fn repeating_beyond_its_budget_slows_down_and_never_fails() {
+fn exhausted_retry_budget_delays_calls_without_failing_them() {
     let mut cluster = Cluster::new(["a", "b"].map(Addr::from), 1);
     let now = Moment(1000);
     let mut pauses = Vec::new();
@@ -475,7 +475,7 @@ fn repeating_beyond_its_budget_slows_down_and_never_fails() {
 }
 
 #[test]
-fn call_to_one_node_asks_no_other() {
+fn targeted_call_uses_only_its_node() {
     let mut cluster = Cluster::new(["a", "b"].map(Addr::from), 1);
     cluster.learn(&hint("b", 2));
     let only = Some(Addr::from("x"));
@@ -486,7 +486,7 @@ fn call_to_one_node_asks_no_other() {
 }
 
 #[test]
-fn nodes_that_all_reject_the_client_end_the_call_at_once() {
+fn rejection_by_every_node_fails_immediately() {
     let mut world = World::new(submit(), 1);
     let Step::Reach(_) = world.step() else { panic!() };
     world.call.unreached(&mut world.cluster, "another cluster".into(), true, world.now);
@@ -498,10 +498,10 @@ fn nodes_that_all_reject_the_client_end_the_call_at_once() {
 fn untargeted_transfer_is_not_retried() {
     let mut world = World::new(Request::TransferLeadership { to: None }, 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
+    world.lose_connection(&addr, true);
     assert!(matches!(world.step(), Step::Fail(Error::Unknown(_))));
     let mut world = World::new(Request::TransferLeadership { to: Some(NodeId(2)) }, 1);
     let addr = world.sends_to();
-    world.loses(&addr, true);
+    world.lose_connection(&addr, true);
     world.sends_to();
 }

@@ -49,7 +49,7 @@ fn histories_of_a_real_machine_are_linearizable() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
-fn long_histories_of_one_job_take_no_time() {
+fn long_histories_are_checked_within_the_step_limit() {
     for (jobs, operations, clients) in [
         (1, 2000, 5),
         (1, 10_000, 5),
@@ -81,7 +81,7 @@ fn look(seen: Seen) -> Op {
 }
 
 /// Returns operations that are impossible for `second`, given that `first` preceded it.
-fn impossible(first: &Record, second: &Record) -> Vec<Op> {
+fn impossible_ops(first: &Record, second: &Record) -> Vec<Op> {
     let is_known = |op: &Op| {
         !matches!(
             op,
@@ -169,7 +169,7 @@ fn corrupted_histories_are_not_linearizable() {
             let later: Vec<usize> =
                 (0..records.len()).filter(|at| precedes(first, &records[*at])).collect();
             let Some(at) = rng.choice(&later).copied() else { continue };
-            for op in impossible(first, &records[at]) {
+            for op in impossible_ops(first, &records[at]) {
                 let mut wrong = records.clone();
                 wrong.retain(|record| record.job == first.job || rng.u32(0..50) == 0);
                 let place = wrong.iter().position(|record| *record == records[at]).unwrap();

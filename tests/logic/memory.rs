@@ -26,9 +26,9 @@ const MIB: u64 = 1 << 20;
 // Detecting the limits.
 
 /// Fake kernel files under a directory that represents `/`.
-struct Played(PathBuf);
+struct FakeRoot(PathBuf);
 
-impl Played {
+impl FakeRoot {
     fn new(name: &str) -> Self {
         let played = Self(scratch(name));
         played
@@ -56,7 +56,7 @@ impl Played {
     }
 }
 
-impl Drop for Played {
+impl Drop for FakeRoot {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).ok();
     }
@@ -71,14 +71,14 @@ const MOUNTED: &str =
 
 #[test]
 fn host_without_cgroups_uses_available_memory() {
-    assert_eq!(Played::new("machine").look(), memory(Bound::Machine, 1024, 900));
+    assert_eq!(FakeRoot::new("machine").look(), memory(Bound::Machine, 1024, 900));
 }
 
 /// The parent cgroup has the tighter limit, and half of its usage is page cache.
 #[test]
 fn parent_cgroup_limit_applies() {
     let (used, cache) = (200 * MIB, 100 * MIB);
-    let played = Played::new("above")
+    let played = FakeRoot::new("above")
         .write("proc/self/mountinfo", MOUNTED)
         .write("proc/self/cgroup", "0::/system.slice/raftq.service\n")
         .group("sys/fs/cgroup/system.slice/raftq.service", ["max\n", "734003200\n"], used, cache)
@@ -88,13 +88,13 @@ fn parent_cgroup_limit_applies() {
 
 /// A container sees its own cgroup as the root, but its path may refer to the host's hierarchy.
 #[test]
-fn container_finds_its_limit_at_the_top() {
+fn container_limit_is_read_from_the_cgroup_root() {
     for (mounted, own) in [
         (MOUNTED.to_owned(), "0::/\n"),
         (MOUNTED.replace(" / /sys", " /docker/af /sys"), "0::/docker/af\n"),
         (MOUNTED.to_owned(), "0::/../../other\n"),
     ] {
-        let played = Played::new("container")
+        let played = FakeRoot::new("container")
             .write("proc/self/mountinfo", &mounted)
             .write("proc/self/cgroup", own)
             .group("sys/fs/cgroup", ["67108864\n", "max\n"], 4 * MIB, 0);
@@ -107,7 +107,7 @@ fn cgroup_v1_files_are_read() {
     let mounted = "36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                    37 32 0:34 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n";
     let top = "sys/fs/cgroup/memory";
-    let played = Played::new("one")
+    let played = FakeRoot::new("one")
         .write("proc/self/mountinfo", mounted)
         .write("proc/self/cgroup", "4:memory:/a\n3:cpu:/b\n0::/\n")
         .write(&format!("{top}/a/memory.limit_in_bytes"), "134217728\n")
@@ -123,7 +123,7 @@ fn resource_limit_of_the_process_counts() {
     let limits = "Max data size             536870912            unlimited            bytes\n\
                   Max stack size            8388608              unlimited            bytes\n\
                   Max address space         unlimited            unlimited            bytes\n";
-    let played = Played::new("rlimit")
+    let played = FakeRoot::new("rlimit")
         .write("proc/self/limits", limits)
         .write("proc/self/status", "VmData:\t 500000 kB\nRssAnon:\t 86016 kB\n");
     assert_eq!(played.look(), memory(Bound::Machine, 512, 300));
@@ -157,13 +157,13 @@ fn raft_buffers_shrink_with_the_memory_limit() {
 // The leader's reaction.
 
 /// A single-node cluster whose disk writes complete immediately.
-struct One {
+struct SingleNode {
     replica: Replica<u64>,
     now: u64,
     next: u64,
 }
 
-impl One {
+impl SingleNode {
     fn new() -> Self {
         let voters = vec![Voter { id: NodeId(1), addr: "h:1".into(), dir: None }];
         let config = Config {
@@ -240,8 +240,8 @@ impl One {
 /// Requests that drain the queue succeed, duplicates are recognized, and rejected jobs are not
 /// logged.
 #[test]
-fn leader_short_of_memory_refuses_new_jobs_and_drains() {
-    let mut one = One::new();
+fn leader_short_of_memory_rejects_new_jobs_and_drains() {
+    let mut one = SingleNode::new();
     let job = one.job(500_000);
     let first = one.submit(job.clone()).unwrap();
     let mut ids = Vec::new();
@@ -278,8 +278,8 @@ fn leader_short_of_memory_refuses_new_jobs_and_drains() {
 }
 
 #[test]
-fn shortage_purges_no_failed_job() {
-    let mut one = One::new();
+fn memory_shortage_purges_no_failed_job() {
+    let mut one = SingleNode::new();
     let options = Options::shared(Options { ttl_ms: Some(100), ..Options::default() });
     for _ in 0..15 {
         let job = NewJob { options: options.clone(), ..one.job(500_000) };
@@ -298,8 +298,8 @@ fn shortage_purges_no_failed_job() {
 }
 
 #[test]
-fn peer_short_of_memory_keeps_the_leader_from_taking_jobs_for_a_while() {
-    let mut one = One::new();
+fn voter_short_of_memory_blocks_submits_temporarily() {
+    let mut one = SingleNode::new();
     one.turns(vec![Input::PeerShort(NodeId(3))]);
     let job = one.job(10);
     assert!(one.submit(job).is_ok(), "a node without a vote holds nobody up");

@@ -88,14 +88,14 @@ impl Node {
             let turn = Turn { now: Ticks(self.now), wall: Millis(1000 + self.now * 10) };
             let output = self.replica.turn(turn, std::mem::take(&mut inputs));
             let again = output.again;
-            self.carry_out(output, &mut inputs, &mut reply);
+            self.execute_output(output, &mut inputs, &mut reply);
             if inputs.is_empty() && !again {
                 return reply;
             }
         }
     }
 
-    fn carry_out(
+    fn execute_output(
         &mut self,
         output: Output<u64>,
         inputs: &mut Vec<Input<u64>>,
@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// Whether a job's payload is in memory.
-    fn is_here(&self, number: u8) -> bool {
+    fn is_in_memory(&self, number: u8) -> bool {
         self.replica.machine().job(id(number)).unwrap().body.here().is_some()
     }
 
@@ -175,24 +175,24 @@ fn filled(snapshot_bytes_min: u64) -> Node {
 
 fn check(node: &mut Node) {
     for number in 1..20 {
-        assert!(!node.is_here(number), "job {number}");
+        assert!(!node.is_in_memory(number), "job {number}");
         let bytes = STORED_BYTES_MIN + usize::from(number);
         assert_eq!(node.payload(number), vec![number; bytes], "job {number}");
     }
-    assert!(node.is_here(20));
+    assert!(node.is_in_memory(20));
     assert_eq!(node.payload(20).len(), STORED_BYTES_MIN - 1);
     node.replica.machine().assert_consistent();
 }
 
 #[test]
-fn payload_is_read_from_the_log_while_no_snapshot_has_it() {
+fn payload_is_read_from_the_log_before_the_first_snapshot() {
     let mut node = filled(1 << 40);
     check(&mut node);
     assert_eq!((node.from_images, node.written), (19, 0));
 }
 
 #[test]
-fn payload_outlives_the_log_that_brought_it() {
+fn payload_survives_log_compaction() {
     let mut node = filled(40 << 10);
     assert!(node.written > 0 && node.log.first_index() > Index(5), "{}", node.log.first_index());
     check(&mut node);
@@ -267,7 +267,7 @@ fn pinned_image_keeps_the_payloads_of_purged_jobs_in_a_long_log() {
 
 /// Otherwise they would keep the unfinished file's disk space, which the repair needs.
 #[test]
-fn payloads_leave_a_snapshot_that_is_abandoned() {
+fn abandoned_snapshot_keeps_no_payloads() {
     let mut node = Node::new(1 << 40);
     (1..=100).for_each(|number| node.submit(number, 60 << 10));
     let damage = |number: u8| {
@@ -290,7 +290,7 @@ fn payloads_leave_a_snapshot_that_is_abandoned() {
 }
 
 #[test]
-fn failed_payloads_on_the_disk_are_not_limited_by_memory() {
+fn payloads_of_failed_jobs_on_disk_ignore_the_memory_limit() {
     let mut node = Node::new(1 << 40);
     let mut change = LimitsChange::default();
     change.resident_bytes_max = Some(MIB);
@@ -357,7 +357,7 @@ fn worker_is_given_payloads_from_the_disk() {
 
 /// From the level that introduces this rule, only the resident part of a stored payload counts.
 #[test]
-fn limit_on_memory_leaves_out_what_is_on_the_disk() {
+fn memory_limit_excludes_payloads_on_disk() {
     let mut machine = Node::new(1 << 40).replica.machine().clone();
     assert_eq!(machine.level(), Level::NEWEST);
     let mut node = filled(1 << 40);
@@ -375,15 +375,15 @@ fn limit_on_memory_leaves_out_what_is_on_the_disk() {
     node.turns(Vec::new());
 }
 
-fn look(node: &mut Node, free_bytes: u64) {
+fn report_free_space(node: &mut Node, free_bytes: u64) {
     let space = DiskSpace { total_bytes: 16 * GIB, free_bytes, half_written_bytes: 0 };
     node.turns(vec![Input::Disk(space)]);
 }
 
 #[test]
-fn submits_are_refused_before_the_next_snapshot_would_not_fit() {
+fn submits_are_rejected_when_the_next_snapshot_would_not_fit() {
     let mut node = filled(1 << 40);
-    look(&mut node, 48 * MIB);
+    report_free_space(&mut node, 48 * MIB);
     let Reply::Refused(refusal) = node.ask(Request::SubmitJob(job(30, 10))) else {
         panic!("it was taken")
     };
@@ -393,7 +393,7 @@ fn submits_are_refused_before_the_next_snapshot_would_not_fit() {
     // A duplicate needs no space.
     let known = node.ask(Request::SubmitJob(job(20, STORED_BYTES_MIN - 1)));
     assert!(matches!(known, Reply::Submitted(it) if !it.created));
-    look(&mut node, 49 * MIB);
+    report_free_space(&mut node, 49 * MIB);
     // A non-voter does not block submits.
     node.turns(vec![Input::PeerDiskShort(NodeId(3))]);
     node.submit(30, 10);
@@ -401,14 +401,14 @@ fn submits_are_refused_before_the_next_snapshot_would_not_fit() {
 
 /// Submits are rejected, so no new entries would trigger a snapshot that frees the space.
 #[test]
-fn queue_that_has_emptied_gives_its_disk_back() {
+fn emptied_queue_frees_disk_space() {
     let mut node = with_cancelled_jobs();
     let ids = (1..41).map(id).collect();
     assert!(matches!(node.ask(Request::PurgeJobs { ids }), Reply::Purged(_)));
     let written = node.written;
-    look(&mut node, GIB);
+    report_free_space(&mut node, GIB);
     assert_eq!(node.written, written, "there is room");
-    look(&mut node, 100 * MIB);
+    report_free_space(&mut node, 100 * MIB);
     pass(&mut node, 1);
     assert_eq!(node.written, written + 1);
     assert!(node.replica.snapshot_bytes() < 20 << 10);
@@ -436,9 +436,9 @@ fn pass(node: &mut Node, ticks: u64) {
 }
 
 #[test]
-fn jobs_that_have_ended_make_room_once_the_spare_files_are_gone() {
+fn low_disk_purges_finished_jobs_after_a_delay() {
     let mut node = with_cancelled_jobs();
-    look(&mut node, 180 * MIB);
+    report_free_space(&mut node, 180 * MIB);
     pass(&mut node, 150);
     assert_eq!(node.replica.machine().counts().cancelled, 40);
     pass(&mut node, 100);
@@ -448,9 +448,9 @@ fn jobs_that_have_ended_make_room_once_the_spare_files_are_gone() {
 }
 
 #[test]
-fn snapshot_that_would_not_fit_is_not_begun() {
+fn snapshot_is_skipped_if_it_would_not_fit() {
     let mut node = Node::new(40 << 10);
-    look(&mut node, 10 << 10);
+    report_free_space(&mut node, 10 << 10);
     assert!(matches!(node.ask(Request::SubmitJob(job(1, 10))), Reply::Refused(_)));
     node.turns(vec![Input::Disk(DiskSpace {
         total_bytes: 16 * GIB,
@@ -460,7 +460,7 @@ fn snapshot_that_would_not_fit_is_not_begun() {
     for number in 1..9 {
         node.submit(number, STORED_BYTES_MIN);
     }
-    look(&mut node, 20 << 10);
+    report_free_space(&mut node, 20 << 10);
     let written = node.written;
     let cancelled = node.ask(Request::CancelJobs { ids: (1..9).map(id).collect() });
     assert!(matches!(cancelled, Reply::Cancelled(_)));

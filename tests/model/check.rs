@@ -23,7 +23,7 @@ pub(crate) enum Check {
     /// Committed entries are durable on a majority, and applied entries are durable locally.
     DurableOnMajority,
     /// Messages depend only on their sender's durable state.
-    SaidBeforeDurable,
+    SentBeforeDurable,
     /// A read sees every entry that was committed before it started.
     FreshReads,
     /// No assertion in the core or its disk fails.
@@ -38,7 +38,7 @@ impl Check {
         Self::StateMachineSafety,
         Self::CommitNeverFalls,
         Self::DurableOnMajority,
-        Self::SaidBeforeDurable,
+        Self::SentBeforeDurable,
         Self::FreshReads,
         Self::CoreAsserts,
     ];
@@ -51,7 +51,7 @@ impl Check {
             Self::StateMachineSafety => "state-machine-safety",
             Self::CommitNeverFalls => "commit-never-falls",
             Self::DurableOnMajority => "durable-on-majority",
-            Self::SaidBeforeDurable => "said-before-durable",
+            Self::SentBeforeDurable => "said-before-durable",
             Self::FreshReads => "fresh-reads",
             Self::CoreAsserts => "core-asserts",
         }
@@ -67,7 +67,7 @@ impl State {
         }
         match self.history.leaders.get(&raft.term()) {
             Some(leader) if *leader == node => {}
-            Some(_) => self.break_promise(Check::ElectionSafety),
+            Some(_) => self.record_violation(Check::ElectionSafety),
             None => {
                 let term = raft.term();
                 Arc::make_mut(&mut self.history).leaders.insert(term, node);
@@ -80,11 +80,11 @@ impl State {
         let own = Arc::clone(&self.nodes[node]);
         let commit = own.raft.commit_index();
         if commit < known {
-            self.break_promise(Check::CommitNeverFalls);
+            self.record_violation(Check::CommitNeverFalls);
         }
         let machine = own.machine.iter().zip(&self.history.committed);
         if machine.clone().any(|(applied, (committed, _))| applied != committed) {
-            self.break_promise(Check::StateMachineSafety);
+            self.record_violation(Check::StateMachineSafety);
         }
         for index in known.0 + 1..=commit.0 {
             let entries = own.raft.entries(Index(index), Index(index), usize::MAX);
@@ -93,7 +93,7 @@ impl State {
             let position = usize::try_from(index).unwrap() - 1;
             match self.history.committed.get(position) {
                 Some((first, _)) if *first == entry => {}
-                Some(_) => self.break_promise(Check::StateMachineSafety),
+                Some(_) => self.record_violation(Check::StateMachineSafety),
                 None => {
                     let length = self.history.committed.len();
                     assert_eq!(length, position, "commits beyond what anybody committed");
@@ -107,27 +107,27 @@ impl State {
     /// Checks the invariants that depend only on the current state.
     pub(crate) fn check(&mut self) {
         if !self.logs_match() {
-            self.break_promise(Check::LogMatching);
+            self.record_violation(Check::LogMatching);
         }
         let history = Arc::clone(&self.history);
         for (entry, by) in &history.committed {
-            let on_disk = |node: &&Arc<_>| node_holds(node, entry.index, entry);
+            let on_disk = |node: &&Arc<_>| node_has_entry(node, entry.index, entry);
             // An erased disk loses its copies.
             let lost = usize::from(self.damages);
             // Two or three voters need two copies. After a second change, only one voter may
             // remain.
             let needed = if self.changes > 1 { 1 } else { 2 };
             if self.nodes.iter().filter(on_disk).count() + lost < needed {
-                self.break_promise(Check::DurableOnMajority);
+                self.record_violation(Check::DurableOnMajority);
             }
             let lacks = |node: &&Arc<crate::world::Node>| {
                 node.raft.role() == Role::Leader && node.raft.term() > *by && !node.has(entry)
             };
             if self.nodes.iter().any(|node| lacks(&node)) {
-                self.break_promise(Check::LeaderCompleteness);
+                self.record_violation(Check::LeaderCompleteness);
             }
         }
-        if let Some(endangered) = self.in_danger()
+        if let Some(endangered) = self.figure_8_entry()
             && !history.endangered.contains(&endangered)
         {
             Arc::make_mut(&mut self.history).endangered.insert(endangered);
@@ -136,11 +136,11 @@ impl State {
 
     /// Figure 8 (c): returns an uncommitted entry of an earlier term that is durable on a majority
     /// while its leader leads again.
-    pub(crate) fn in_danger(&self) -> Option<(Index, Term)> {
+    pub(crate) fn figure_8_entry(&self) -> Option<(Index, Term)> {
         self.nodes.iter().find_map(|node| {
             let next = node.raft.commit_index().next();
             let old = node.disk.get(next.0).filter(|entry| entry.term < node.raft.term())?;
-            let holds = |other: &&Arc<_>| node_holds(other, next, old);
+            let holds = |other: &&Arc<_>| node_has_entry(other, next, old);
             let is_in_danger = node.raft.role() == Role::Leader
                 && self.history.committed.len() as u64 == node.raft.commit_index().0
                 && self.nodes.iter().filter(holds).count() * 2 > NODES;
@@ -164,7 +164,7 @@ impl State {
     }
 
     /// Whether the sender's disk has everything that a message claims.
-    pub(crate) fn may_say(&self, from: usize, to: usize, message: &Message) -> bool {
+    pub(crate) fn may_send(&self, from: usize, to: usize, message: &Message) -> bool {
         let (own, to) = (&self.nodes[from], NodeId(to as u64 + 1));
         let from = NodeId(from as u64 + 1);
         let hard = own.disk.hard;
@@ -194,7 +194,7 @@ impl State {
     }
 }
 
-fn node_holds(
+fn node_has_entry(
     node: &Arc<crate::world::Node>,
     index: Index,
     entry: &raftq::raft::message::Entry,

@@ -49,9 +49,9 @@ impl Names for Renamed<'_> {
 /// A 128-bit hasher that is fast on small integers: two lanes of multiply-and-fold (Yi, wyhash). It
 /// resists only accidental collisions.
 #[derive(Clone, Debug)]
-pub(crate) struct Folding(u64, u64);
+pub(crate) struct FoldHasher(u64, u64);
 
-impl Folding {
+impl FoldHasher {
     pub(crate) fn new() -> Self {
         Self(0x9e37_79b9_7f4a_7c15, 0xd1b5_4a32_d192_ed03)
     }
@@ -73,7 +73,7 @@ impl Folding {
     }
 }
 
-impl Hasher for Folding {
+impl Hasher for FoldHasher {
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];

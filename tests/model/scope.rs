@@ -49,7 +49,7 @@ pub(crate) struct Scope {
     /// Checks every message against its sender's disk.
     pub(crate) watches_words: bool,
     /// Situations that the search must reach, or else it proves nothing.
-    pub(crate) sights: &'static [Sight],
+    pub(crate) sights: &'static [Situation],
 }
 
 /// The initial state of a search.
@@ -68,7 +68,7 @@ pub(crate) enum Start {
 
 /// A situation that a search must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sight {
+pub(crate) enum Situation {
     Leader,
     /// Two leaders at once, of different terms.
     TwoLeaders,
@@ -99,7 +99,7 @@ pub(crate) enum Sight {
     ChangeUndone,
 }
 
-impl Sight {
+impl Situation {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Leader => "a leader",
@@ -144,7 +144,7 @@ impl Sight {
                 let reach = last.disk.snapshot.as_ref().map(|(meta, _)| meta.index);
                 *installs > 0 && reach.is_some_and(|reach| last.raft.applied_index() > reach)
             }
-            Self::Danger => state.in_danger().is_some(),
+            Self::Danger => state.figure_8_entry().is_some(),
             Self::DangerOverwritten => endangered.iter().any(|(index, term)| {
                 committed.iter().any(|(entry, _)| entry.index == *index && entry.term != *term)
             }),
@@ -213,7 +213,7 @@ impl Scope {
     fn elect_first(&self, state: &mut State, deaf: &[usize]) {
         state.act(self, Action::Timeout(0));
         self.settle(state, deaf);
-        assert!(self.sees(state, Sight::Commit), "the first node leads");
+        assert!(self.has_reached(state, Situation::Commit), "the first node leads");
     }
 
     /// Delivers all messages in flight, except to the nodes in `deaf`.
@@ -224,7 +224,7 @@ impl Scope {
         }
     }
 
-    fn sees(&self, state: &State, sight: Sight) -> bool {
+    fn has_reached(&self, state: &State, sight: Situation) -> bool {
         sight.is_in(state)
     }
 
@@ -312,7 +312,7 @@ impl Scope {
         let step = std::panic::AssertUnwindSafe(|| next.act(self, action));
         if std::panic::catch_unwind(step).is_err() {
             next = state.clone();
-            next.break_promise(Check::CoreAsserts);
+            next.record_violation(Check::CoreAsserts);
         }
         if next.broken.is_none() && !self.holds(&next) {
             return None;

@@ -1,9 +1,9 @@
 //! The scopes that are searched. They take from seconds to many minutes.
 
-use crate::scope::{Scope, Sight, Start};
+use crate::scope::{Scope, Situation, Start};
 
 /// The minimal scope on which the others are based.
-const LEAST: Scope = Scope {
+const MINIMAL: Scope = Scope {
     name: "least",
     start: Start::Empty,
     terms: 2,
@@ -26,11 +26,11 @@ const LEAST: Scope = Scope {
 };
 
 /// A new cluster with elections, crashes and slow disks.
-pub(crate) const BIRTH: Scope = Scope {
+pub(crate) const BOOTSTRAP: Scope = Scope {
     name: "birth",
     crashes: 1,
-    sights: &[Sight::Leader, Sight::Commit, Sight::CommitAfterCrash],
-    ..LEAST
+    sights: &[Situation::Leader, Situation::Commit, Situation::CommitAfterCrash],
+    ..MINIMAL
 };
 
 /// The same, with pre-votes sent over the network.
@@ -38,8 +38,8 @@ pub(crate) const PRE_VOTES: Scope = Scope {
     name: "pre-votes",
     pre_votes: true,
     syncs_at_once: true,
-    sights: &[Sight::Leader, Sight::Commit],
-    ..LEAST
+    sights: &[Situation::Leader, Situation::Commit],
+    ..MINIMAL
 };
 
 /// A leader change with proposals, heartbeats and duplicated messages.
@@ -51,8 +51,8 @@ pub(crate) const CHANGE: Scope = Scope {
     heartbeats: true,
     duplicates: 1,
     syncs_at_once: true,
-    sights: &[Sight::TwoLeaders, Sight::CommitOfTwoTerms],
-    ..LEAST
+    sights: &[Situation::TwoLeaders, Situation::CommitOfTwoTerms],
+    ..MINIMAL
 };
 
 /// A lagging follower installs a snapshot and may crash at any step.
@@ -62,8 +62,8 @@ pub(crate) const BEHIND: Scope = Scope {
     entries: 3,
     crashes: 1,
     proposes: true,
-    sights: &[Sight::Install, Sight::CommitAfterInstall, Sight::CommitOfTwoTerms],
-    ..LEAST
+    sights: &[Situation::Install, Situation::CommitAfterInstall, Situation::CommitOfTwoTerms],
+    ..MINIMAL
 };
 
 /// Nodes compact their logs, crash and vote.
@@ -75,8 +75,8 @@ pub(crate) const COMPACTED: Scope = Scope {
     proposes: true,
     compacts: true,
     syncs_at_once: true,
-    sights: &[Sight::CommitOfTwoTerms, Sight::Install],
-    ..LEAST
+    sights: &[Situation::CommitOfTwoTerms, Situation::Install],
+    ..MINIMAL
 };
 
 /// Figure 8 of the Raft paper. The old entry is not committed by counting replicas. It is either
@@ -87,8 +87,8 @@ pub(crate) const FIGURE_8: Scope = Scope {
     terms: 4,
     syncs_at_once: true,
     one_by_one: true,
-    sights: &[Sight::Danger, Sight::DangerOverwritten, Sight::DangerCommitted],
-    ..LEAST
+    sights: &[Situation::Danger, Situation::DangerOverwritten, Situation::DangerCommitted],
+    ..MINIMAL
 };
 
 /// Reads on leaders that may have been deposed.
@@ -97,8 +97,8 @@ pub(crate) const READS: Scope = Scope {
     start: Start::Led,
     reads: 1,
     syncs_at_once: true,
-    sights: &[Sight::ReadAnswered, Sight::TwoLeaders],
-    ..LEAST
+    sights: &[Situation::ReadAnswered, Situation::TwoLeaders],
+    ..MINIMAL
 };
 
 /// Any one disk is erased at any time. The healed node never contradicts its earlier messages.
@@ -107,8 +107,8 @@ pub(crate) const HEALING: Scope = Scope {
     entries: 3,
     damages: 1,
     syncs_at_once: true,
-    sights: &[Sight::Healed, Sight::HealedLeads, Sight::CommitOfTwoTerms],
-    ..LEAST
+    sights: &[Situation::Healed, Situation::HealedLeads, Situation::CommitOfTwoTerms],
+    ..MINIMAL
 };
 
 /// One of three voters is removed, with a crash and an election at any moment of it.
@@ -119,15 +119,15 @@ pub(crate) const REMOVAL: Scope = Scope {
     changes: 1,
     crashes: 1,
     syncs_at_once: true,
-    sights: &[Sight::Changed, Sight::ChangeUndone, Sight::CommitOfTwoTerms],
-    ..LEAST
+    sights: &[Situation::Changed, Situation::ChangeUndone, Situation::CommitOfTwoTerms],
+    ..MINIMAL
 };
 
 /// The same while a learner becomes the third voter.
 pub(crate) const PROMOTION: Scope = Scope {
     name: "promotion of a learner",
     has_learner: true,
-    sights: &[Sight::Changed, Sight::CommitOfTwoTerms],
+    sights: &[Situation::Changed, Situation::CommitOfTwoTerms],
     ..REMOVAL
 };
 
@@ -148,12 +148,16 @@ pub(crate) enum Size {
 pub(crate) fn scopes(size: Size) -> Vec<Scope> {
     match size {
         Size::Small => vec![
-            Scope { terms: 1, entries: 1, ..BIRTH },
+            Scope { terms: 1, entries: 1, ..BOOTSTRAP },
             Scope { terms: 1, entries: 1, ..PRE_VOTES },
             Scope { heartbeats: false, duplicates: 0, entries: 2, ..CHANGE },
             Scope { crashes: 0, syncs_at_once: true, ..BEHIND },
-            Scope { terms: 1, entries: 2, sights: &[Sight::CommitAfterCrash], ..COMPACTED },
-            Scope { terms: 3, sights: &[Sight::Danger, Sight::DangerCommitted], ..FIGURE_8 },
+            Scope { terms: 1, entries: 2, sights: &[Situation::CommitAfterCrash], ..COMPACTED },
+            Scope {
+                terms: 3,
+                sights: &[Situation::Danger, Situation::DangerCommitted],
+                ..FIGURE_8
+            },
             READS,
             Scope { messages: 1, ..REMOVAL },
             Scope { messages: 1, ..PROMOTION },
@@ -163,21 +167,25 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
                 entries: 2,
                 messages: 1,
                 heartbeats: true,
-                sights: &[Sight::Healed],
+                sights: &[Situation::Healed],
                 ..HEALING
             },
         ],
         Size::Middle => vec![
-            Scope { terms: 1, entries: 1, messages: 4, ..BIRTH },
-            Scope { crashes: 0, sights: &[Sight::Leader, Sight::CommitOfTwoTerms], ..BIRTH },
-            Scope { syncs_at_once: true, ..BIRTH },
+            Scope { terms: 1, entries: 1, messages: 4, ..BOOTSTRAP },
+            Scope {
+                crashes: 0,
+                sights: &[Situation::Leader, Situation::CommitOfTwoTerms],
+                ..BOOTSTRAP
+            },
+            Scope { syncs_at_once: true, ..BOOTSTRAP },
             PRE_VOTES,
             Scope { syncs_at_once: true, ..BEHIND },
             Scope {
                 terms: 1,
                 crashes: 0,
                 heartbeats: true,
-                sights: &[Sight::Install, Sight::CommitAfterInstall],
+                sights: &[Situation::Install, Situation::CommitAfterInstall],
                 ..BEHIND
             },
             FIGURE_8,
@@ -187,10 +195,10 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
             PROMOTION,
         ],
         Size::Large => vec![
-            Scope { entries: 1, syncs_at_once: true, messages: 4, ..BIRTH },
-            Scope { syncs_at_once: true, messages: 3, ..BIRTH },
-            Scope { entries: 1, ..BIRTH },
-            BIRTH,
+            Scope { entries: 1, syncs_at_once: true, messages: 4, ..BOOTSTRAP },
+            Scope { syncs_at_once: true, messages: 3, ..BOOTSTRAP },
+            Scope { entries: 1, ..BOOTSTRAP },
+            BOOTSTRAP,
             CHANGE,
             Scope { heartbeats: true, crashes: 0, syncs_at_once: true, ..BEHIND },
             BEHIND,
@@ -198,14 +206,14 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
             Scope { messages: 3, ..FIGURE_8 },
             Scope { messages: 3, reads: 2, crashes: 1, terms: 3, entries: 3, ..READS },
             Scope { start: Start::Led, heartbeats: true, ..HEALING },
-            Scope { messages: 4, ..BIRTH },
+            Scope { messages: 4, ..BOOTSTRAP },
         ],
     }
 }
 
-/// Parses a scope such as `start=led terms=3 reads`. Defaults come from `LEAST`.
+/// Parses a scope such as `start=led terms=3 reads`. Defaults come from `MINIMAL`.
 pub(crate) fn custom(words: &str) -> Scope {
-    let mut scope = Scope { name: "custom", ..LEAST };
+    let mut scope = Scope { name: "custom", ..MINIMAL };
     for word in words.split_whitespace() {
         let (key, value) = word.split_once('=').unwrap_or((word, "1"));
         let number = || value.parse::<u8>().unwrap_or_else(|_| panic!("{word}: no number"));
@@ -248,10 +256,10 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
     // These bugs must be detected by their consequences, not by the premature message.
     let scope = match bug {
         Bug::AckBeforeSync => {
-            Scope { start: Start::Led, terms: 1, proposes: true, watches_words: false, ..LEAST }
+            Scope { start: Start::Led, terms: 1, proposes: true, watches_words: false, ..MINIMAL }
         }
         Bug::VoteNotPersisted => {
-            Scope { terms: 1, entries: 1, messages: 3, crashes: 1, watches_words: false, ..LEAST }
+            Scope { terms: 1, entries: 1, messages: 3, crashes: 1, watches_words: false, ..MINIMAL }
         }
         Bug::OldTermCommit => FIGURE_8,
         Bug::CommitUnverified => CHANGE,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::check::Check;
-use crate::scope::{Scope, Sight};
+use crate::scope::{Scope, Situation};
 use crate::scopes::{Size, custom, scopes};
 use crate::world::{Action, State};
 
@@ -36,12 +36,12 @@ impl Model for Scope {
             )*};
         }
         always!(ElectionSafety LogMatching LeaderCompleteness StateMachineSafety CommitNeverFalls
-            DurableOnMajority SaidBeforeDurable FreshReads CoreAsserts);
+            DurableOnMajority SentBeforeDurable FreshReads CoreAsserts);
         macro_rules! sometimes {
             ($($sight:ident)*) => {$(
-                if self.sights.contains(&Sight::$sight) {
-                    properties.push(Property::sometimes(Sight::$sight.name(), |_, state| {
-                        Sight::$sight.is_in(state)
+                if self.sights.contains(&Situation::$sight) {
+                    properties.push(Property::sometimes(Situation::$sight.name(), |_, state| {
+                        Situation::$sight.is_in(state)
                     }));
                 }
             )*};
@@ -54,7 +54,7 @@ impl Model for Scope {
 }
 
 #[derive(Debug)]
-struct Seen {
+struct SearchResult {
     /// The first violated invariant and the steps that lead to it.
     broken: Option<(Check, String)>,
     unseen: Vec<&'static str>,
@@ -62,7 +62,7 @@ struct Seen {
     seconds: f64,
 }
 
-fn search(scope: &Scope, limit: Duration) -> Seen {
+fn search(scope: &Scope, limit: Duration) -> SearchResult {
     #[expect(clippy::disallowed_methods, reason = "a search says how long it took")]
     let began = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -86,7 +86,7 @@ fn search(scope: &Scope, limit: Duration) -> Seen {
         checker.max_depth(),
         if is_exhausted { "" } else { ", not exhausted" },
     );
-    Seen { broken, unseen, is_exhausted, seconds }
+    SearchResult { broken, unseen, is_exhausted, seconds }
 }
 
 /// The time limit from `RAFTQ_SECONDS`. If it is set, a search need not finish.
@@ -111,10 +111,10 @@ fn size() -> Size {
 }
 
 #[test]
-fn scopes_keep_every_promise() {
+fn scopes_preserve_invariants() {
     let mut faults = Vec::new();
     for scope in scopes(size()) {
-        let Seen { broken, unseen, is_exhausted, .. } = search(&scope, limit_or_hour());
+        let SearchResult { broken, unseen, is_exhausted, .. } = search(&scope, limit_or_hour());
         if let Some((check, steps)) = broken {
             faults.push(format!("{}: {} after {steps}", scope.name, check.name()));
         } else if is_exhausted || limit().is_none() {
@@ -129,7 +129,7 @@ fn scopes_keep_every_promise() {
 
 /// Searches a custom scope: `RAFTQ_SCOPE="start=led terms=3 messages=3"`.
 #[test]
-fn custom_scope_keeps_every_promise() {
+fn custom_scope_preserves_invariants() {
     let Ok(words) = std::env::var("RAFTQ_SCOPE") else { return };
     let seen = search(&custom(&words), limit_or_hour());
     assert!(seen.broken.is_none(), "{:?} after {:.1} s", seen.broken, seen.seconds);

@@ -16,14 +16,14 @@ use raftq::types::{ClusterId, DirId, Index, NodeId, Term, Ticks};
 
 use crate::check::Check;
 use crate::disk::Disk;
-use crate::names::{Folding, ORDERS, Renamed, Sessions};
+use crate::names::{FoldHasher, ORDERS, Renamed, Sessions};
 use crate::scope::Scope;
 
 pub(crate) const NODES: usize = 3;
 
 /// The content of a packet.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Load {
+pub(crate) enum Content {
     /// A message of the core.
     Message(Message),
     /// A complete snapshot.
@@ -38,7 +38,7 @@ pub(crate) enum Load {
 pub(crate) struct Packet {
     pub(crate) from: usize,
     pub(crate) to: usize,
-    pub(crate) load: Load,
+    pub(crate) load: Content,
 }
 
 #[derive(Clone, Debug)]
@@ -241,7 +241,7 @@ impl State {
         Arc::make_mut(&mut self.nodes[node])
     }
 
-    pub(crate) fn break_promise(&mut self, check: Check) {
+    pub(crate) fn record_violation(&mut self, check: Check) {
         self.broken = self.broken.or(Some(check));
     }
 
@@ -332,16 +332,16 @@ impl State {
     fn deliver(&mut self, scope: &Scope, packet: Packet) {
         let Packet { from, to, load } = packet;
         match load {
-            Load::Message(message) => self.node_mut(to).raft.step(id(from), message),
-            Load::Snapshot(meta, machine) => {
+            Content::Message(message) => self.node_mut(to).raft.step(id(from), message),
+            Content::Snapshot(meta, machine) => {
                 let node = self.node_mut(to);
                 if node.disk.snapshot.as_ref().is_none_or(|(held, _)| held.index < meta.index) {
                     node.disk.snapshot = Some((meta.clone(), machine.to_vec()));
                 }
                 node.raft.snapshot_received(id(from), &meta);
-                self.send(to, from, Load::Arrived(meta.index));
+                self.send(to, from, Content::Arrived(meta.index));
             }
-            Load::Arrived(index) => self.node_mut(to).raft.snapshot_sent(id(from), Ok(index)),
+            Content::Arrived(index) => self.node_mut(to).raft.snapshot_sent(id(from), Ok(index)),
         }
         self.turn(scope, to);
     }
@@ -377,7 +377,7 @@ impl State {
         self.turn(scope, node);
     }
 
-    fn send(&mut self, from: usize, to: usize, load: Load) {
+    fn send(&mut self, from: usize, to: usize, load: Content) {
         let packet = Packet { from, to, load };
         if !self.wire.contains(&packet) {
             self.wire.push(packet);
@@ -418,11 +418,11 @@ impl State {
             Arc::make_mut(&mut self.history).installs += 1;
         }
         for (to, message) in effects.send {
-            if scope.watches_words && !self.may_say(node, at(to), &message) {
-                self.break_promise(Check::SaidBeforeDurable);
+            if scope.watches_words && !self.may_send(node, at(to), &message) {
+                self.record_violation(Check::SentBeforeDurable);
             }
             if scope.pre_votes || !matches!(message, Message::PreVote { .. }) {
-                self.send(node, at(to), Load::Message(message));
+                self.send(node, at(to), Content::Message(message));
             }
         }
         self.note_commit(node, Index(before));
@@ -432,14 +432,14 @@ impl State {
             let is_durable = own.disk.holds(entry.index, entry.term);
             own.machine.push(entry);
             if !is_durable && !scope.syncs_at_once {
-                self.break_promise(Check::DurableOnMajority);
+                self.record_violation(Check::DurableOnMajority);
             }
         }
         for order in effects.send_snapshot {
             let held = self.nodes[node].disk.snapshot.clone();
             let (meta, _) = held.expect("the log was released without a snapshot");
             let offer = Message::InstallSnapshot { term: order.term, meta };
-            self.send(node, at(order.to), Load::Message(offer));
+            self.send(node, at(order.to), Content::Message(offer));
         }
         for (from, index, offer) in effects.offers {
             self.answer_offer(node, at(from), index, offer);
@@ -448,7 +448,7 @@ impl State {
             if let (Some(read), Some(index)) = (self.read.take(), ready.index)
                 && index.0 < read.floor
             {
-                self.break_promise(Check::FreshReads);
+                self.record_violation(Check::FreshReads);
             }
         }
         self.note_leader(node);
@@ -460,25 +460,25 @@ impl State {
         let held = self.nodes[from].disk.snapshot.clone();
         match (offer, held) {
             (Offer::Wanted, Some((meta, machine))) if meta.index == index => {
-                self.send(from, node, Load::Snapshot(meta, Arc::new(machine)));
+                self.send(from, node, Content::Snapshot(meta, Arc::new(machine)));
             }
-            (Offer::Held, _) => self.send(node, from, Load::Arrived(index)),
+            (Offer::Held, _) => self.send(node, from, Content::Arrived(index)),
             // The sender has a different snapshot now, or learns of the later term another way.
             (Offer::Wanted | Offer::Stale(_), _) => {}
         }
     }
 
     /// Drops responses whose receiver has left their term, because they can have no effect.
-    fn forget_late(&mut self) {
+    fn drop_stale_responses(&mut self) {
         let nodes = &self.nodes;
         self.wire.retain(|packet| {
             let to = &nodes[packet.to];
             let left = to.raft.term().min(to.disk.hard.term);
             match &packet.load {
-                Load::Message(
+                Content::Message(
                     Message::VoteReply { term, .. } | Message::AppendReply { term, .. },
                 ) => *term >= left,
-                Load::Message(_) | Load::Snapshot(..) | Load::Arrived(_) => true,
+                Content::Message(_) | Content::Snapshot(..) | Content::Arrived(_) => true,
             }
         });
     }
@@ -486,14 +486,14 @@ impl State {
     /// Computes the fingerprint. It ignores only node names, session numbers, clocks and packet
     /// order.
     pub(crate) fn seal(&mut self) {
-        self.forget_late();
+        self.drop_stale_responses();
         let mut sessions = Sessions::default();
         for node in &self.nodes {
             node.raft
                 .each_session(|term, follower, session| sessions.note(term, follower, session));
         }
         for Packet { from, to, load } in &self.wire {
-            if let Load::Message(message) = load
+            if let Content::Message(message) = load
                 && let Some((term, follower, session)) = session_of(id(*from), id(*to), message)
             {
                 sessions.note(term, follower, session);
@@ -505,22 +505,22 @@ impl State {
     }
 
     fn print(&self, names: &Renamed<'_>) -> u64 {
-        let mut hasher = Folding::new();
+        let mut hasher = FoldHasher::new();
         for position in 0..NODES {
             let node = names.order.iter().position(|name| usize::from(*name) == position).unwrap();
             self.nodes[node].hash(names, &mut hasher);
         }
         let of_packet = |packet: &Packet| {
-            let mut hasher = Folding::new();
+            let mut hasher = FoldHasher::new();
             let (from, to) = (id(packet.from), id(packet.to));
             match &packet.load {
-                Load::Message(message) => hash_message(from, to, message, names, &mut hasher),
-                Load::Snapshot(meta, machine) => {
+                Content::Message(message) => hash_message(from, to, message, names, &mut hasher),
+                Content::Snapshot(meta, machine) => {
                     (1_u8, names.order[packet.from], names.order[packet.to]).hash(&mut hasher);
                     hash_meta(meta, &mut hasher);
                     machine.hash(&mut hasher);
                 }
-                Load::Arrived(index) => {
+                Content::Arrived(index) => {
                     let ends = (names.order[packet.from], names.order[packet.to]);
                     (2_u8, ends, index).hash(&mut hasher);
                 }

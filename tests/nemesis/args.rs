@@ -32,7 +32,7 @@ DIR/report.md, DIR/timeline.svg and DIR/history.jsonl. Exit code 1 if anything b
 
 /// How the nodes reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum NetChoice {
     /// Network namespaces if they are available, and proxies otherwise.
     Auto,
     Netns,
@@ -46,7 +46,7 @@ pub struct Args {
     /// The seed of all random choices.
     pub seed: u64,
     pub out: PathBuf,
-    pub net: Wanted,
+    pub net: NetChoice,
     /// Operations per second.
     pub rate: u32,
     pub program: PathBuf,
@@ -66,7 +66,7 @@ impl Args {
             nodes: 3,
             seed: fastrand::u64(1..100_000),
             out: PathBuf::new(),
-            net: Wanted::Auto,
+            net: NetChoice::Auto,
             rate: 120,
             program: PathBuf::from("target/release/raftq"),
             plant: None,
@@ -93,9 +93,9 @@ impl Args {
                 "--program" => args.program = value.into(),
                 "--net" => {
                     args.net = match value.as_str() {
-                        "auto" => Wanted::Auto,
-                        "netns" => Wanted::Netns,
-                        "proxy" => Wanted::Proxy,
+                        "auto" => NetChoice::Auto,
+                        "netns" => NetChoice::Netns,
+                        "proxy" => NetChoice::Proxy,
                         _ => return Err(format!("--net is netns, proxy or auto, not {value}")),
                     }
                 }
@@ -109,7 +109,8 @@ impl Args {
         if !matches!(self.nodes, 3 | 5 | 7) {
             return Err(format!("--nodes is 3, 5 or 7, not {}", self.nodes));
         }
-        if self.members && (self.nodes == 7 || self.net != Wanted::Auto || self.kill9.is_some()) {
+        if self.members && (self.nodes == 7 || self.net != NetChoice::Auto || self.kill9.is_some())
+        {
             return Err("members change in a cluster of 3 or 5, without --net and --kill9".into());
         }
         if !(0.2..=10_000.0).contains(&self.minutes) {
@@ -145,7 +146,7 @@ impl Args {
     }
 
     /// Returns the command that reproduces this run.
-    pub fn again(&self, net: &str) -> String {
+    pub fn reproduce_command(&self, net: &str) -> String {
         let plant = self.plant.as_ref().map(|bug| format!(" --plant {bug}")).unwrap_or_default();
         let line = match self.kill9 {
             Some(kills) => {

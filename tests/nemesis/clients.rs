@@ -30,14 +30,14 @@ const OPERATION_MAX: Duration = Duration::from_secs(3);
 
 /// The timeout of a read that is pinned to one node. A paused node responds late, and its response
 /// must not be stale.
-const STUBBORN_MAX: Duration = Duration::from_millis(1_500);
+const PINNED_READ_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The average interval between pinned reads.
-const STUBBORN_PAUSE: Duration = Duration::from_millis(80);
+const PINNED_READ_PAUSE: Duration = Duration::from_millis(80);
 
 /// Number of recent jobs that pinned reads choose from. A recently deposed leader may not have
 /// them.
-const STUBBORN_JOBS: usize = 6;
+const PINNED_READ_JOBS: usize = 6;
 
 /// The timeout of one wait for a job to finish.
 const WAIT: Duration = Duration::from_millis(400);
@@ -68,7 +68,7 @@ impl Load {
 
     fn any_new(&self, rng: &mut Rng) -> Option<JobId> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.iter().rev().nth(rng.usize(0..STUBBORN_JOBS)).map(|(id, _)| *id)
+        recent.iter().rev().nth(rng.usize(0..PINNED_READ_JOBS)).map(|(id, _)| *id)
     }
 
     fn any_recent_job(&self, rng: &mut Rng) -> Option<(JobId, Body)> {
@@ -288,13 +288,13 @@ impl Caller {
 
 /// Reads jobs through one fixed node until the load stops. A partitioned, paused or deposed node
 /// may fail to respond, but any response must be correct.
-pub async fn stubborn(load: Arc<Load>, number: u64, addr: String) {
+pub async fn pinned_reader(load: Arc<Load>, number: u64, addr: String) {
     let mut rng = Rng::with_seed(number);
     let Ok(client) = load.client(&format!("nemesis-{number}"), &mut rng) else { return };
     while !load.is_over() {
-        task::sleep(STUBBORN_PAUSE.mul_f64(0.5 + rng.f64())).await;
+        task::sleep(PINNED_READ_PAUSE.mul_f64(0.5 + rng.f64())).await;
         let Some(id) = load.any_new(&mut rng) else { continue };
-        let options = CallOptions::timeout(STUBBORN_MAX).node(addr.as_str());
+        let options = CallOptions::timeout(PINNED_READ_TIMEOUT).node(addr.as_str());
         let call_us = load.record.now_us();
         let seen = match client.call(Request::GetJob { id }, options).await {
             Ok(Reply::Job(view)) => Some(seen(&view)),

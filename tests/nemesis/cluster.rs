@@ -34,7 +34,7 @@ const FLAGS: [&str; 14] = [
 pub const PLANTED: &str = "NEMESIS_PLANTED";
 
 /// How long a node may take to exit after SIGTERM or after leaving the cluster.
-const ENDING_MAX: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The exit code of a node that was removed or replaced.
 const RETIRED: i32 = 10;
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Returns the ids of all nodes, including removed nodes.
-    pub fn ids_ever(&self) -> Vec<usize> {
+    pub fn all_ids(&self) -> Vec<usize> {
         (1..=self.nodes().len()).collect()
     }
 
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Replaces `--peers` with these flags from the node's next start.
-    pub fn set_place(&self, id: usize, flags: &[&str]) {
+    pub fn set_peer_flags(&self, id: usize, flags: &[&str]) {
         self.nodes()[id - 1].place = Some(flags.iter().map(ToString::to_string).collect());
     }
 
@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     /// Sets the offset of a node's wall clock.
-    pub fn bend_clock(&self, id: usize, seconds: i64) -> Result<(), String> {
+    pub fn offset_clock(&self, id: usize, seconds: i64) -> Result<(), String> {
         // Replace the file atomically, because the node may be reading it.
         let (file, aside) = (self.clock_file(id), self.dir.join(format!("node{id}.clock.new")));
         fs::write(&aside, format!("{seconds:+}\n"))
@@ -183,17 +183,27 @@ impl Cluster {
     }
 
     /// Checks that a removed node exits with the code `RETIRED`, and again after a restart.
-    pub fn see_off(&self, id: usize) -> Result<(), String> {
+    pub fn check_removed_node_exits(&self, id: usize) -> Result<(), String> {
         let removed = Node { is_removed: true, ..Node::default() };
         let node = std::mem::replace(&mut self.nodes()[id - 1], removed);
-        node.child.map_or(Ok(()), |child| ends(id, child, RETIRED, "its removal"))?;
-        self.bring_back(id, &self.data(id), &self.net.listen(id))
+        node.child.map_or(Ok(()), |child| expect_exit(id, child, RETIRED, "its removal"))?;
+        self.check_retired_directory(id, &self.data(id), &self.net.listen(id))
     }
 
     /// Checks that a node started on a retired directory exits with the code `RETIRED`, then
     /// deletes the directory.
-    pub fn bring_back(&self, id: usize, data: &Path, listen: &str) -> Result<(), String> {
-        ends(id, self.spawn(id, data, listen, &[])?, RETIRED, "a start on its old directory")?;
+    pub fn check_retired_directory(
+        &self,
+        id: usize,
+        data: &Path,
+        listen: &str,
+    ) -> Result<(), String> {
+        expect_exit(
+            id,
+            self.spawn(id, data, listen, &[])?,
+            RETIRED,
+            "a start on its old directory",
+        )?;
         fs::remove_dir_all(data).map_err(|error| format!("{}: {error}", data.display()))
     }
 
@@ -210,7 +220,7 @@ impl Cluster {
 
     /// Sends SIGKILL to all of these nodes together, skipping those that are down.
     pub fn kill(&self, ids: &[usize]) {
-        // Take the processes out first, so that `ended_by_themselves` does not report them.
+        // Take the processes out first, so that `unexpected_exits` does not report them.
         let mut children: Vec<Child> = {
             let mut nodes = self.nodes();
             ids.iter().filter_map(|id| nodes[*id - 1].child.take()).collect()
@@ -234,15 +244,15 @@ impl Cluster {
         if let Err(error) = kill_process(pid, Signal::TERM) {
             return Some(format!("no signal reaches node {id}: {error}"));
         }
-        ends(id, child, 0, "SIGTERM").err()
+        expect_exit(id, child, 0, "SIGTERM").err()
     }
 
-    pub fn runs(&self, id: usize) -> bool {
+    pub fn is_running(&self, id: usize) -> bool {
         self.nodes()[id - 1].child.is_some()
     }
 
     /// Reports nodes that exited unexpectedly.
-    pub fn ended_by_themselves(&self) -> Vec<String> {
+    pub fn unexpected_exits(&self) -> Vec<String> {
         let mut nodes = self.nodes();
         let mut ended = Vec::new();
         for (at, node) in nodes.iter_mut().enumerate() {
@@ -260,14 +270,14 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.kill(&self.ids());
         if self.faketime.is_some() {
-            sweep();
+            remove_faketime_files();
         }
     }
 }
 
 /// Waits for a process to exit with `code`, and kills the process on timeout.
-fn ends(id: usize, mut child: Child, code: i32, cause: &str) -> Result<(), String> {
-    let end = Instant::now() + ENDING_MAX;
+fn expect_exit(id: usize, mut child: Child, code: i32, cause: &str) -> Result<(), String> {
+    let end = Instant::now() + EXIT_TIMEOUT;
     loop {
         match child.try_wait() {
             Ok(Some(status)) if status.code() == Some(code) => return Ok(()),
@@ -277,14 +287,14 @@ fn ends(id: usize, mut child: Child, code: i32, cause: &str) -> Result<(), Strin
             }
             Ok(None) | Err(_) => {
                 let _dead = (child.kill().is_ok(), child.wait().is_ok());
-                return Err(format!("node {id} did not end within {ENDING_MAX:?} of {cause}"));
+                return Err(format!("node {id} did not end within {EXIT_TIMEOUT:?} of {cause}"));
             }
         }
     }
 }
 
 /// Removes the shared memory files that libfaketime leaves behind for killed processes.
-fn sweep() {
+fn remove_faketime_files() {
     for entry in fs::read_dir("/dev/shm").into_iter().flatten().flatten() {
         let name = entry.file_name();
         let pid = name.to_str().and_then(|name| {
@@ -298,7 +308,7 @@ fn sweep() {
 }
 
 /// Returns whether libfaketime is installed.
-pub fn bends_clocks() -> bool {
+pub fn has_faketime() -> bool {
     faketime().is_some()
 }
 

@@ -8,14 +8,14 @@ use rustix::process::Signal;
 
 use crate::cluster::Cluster;
 use crate::net::{Link, Links, Pair, all, between};
-use crate::plan::{Fault, Kind, Shape, Step, Who};
+use crate::plan::{Fault, FaultTarget, Kind, Shape, Step};
 use crate::watch::Watch;
 
 /// How long a flapping link stays down, and how long it stays up.
 const FLAP: Duration = Duration::from_millis(400);
 
 /// The polling interval while waiting for a scheduled time.
-const TURN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// An injected fault on one node, as drawn in the timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Bar {
 
 /// An injected fault, as described in the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct InjectedFault {
     pub from_ms: u64,
     pub to_ms: u64,
     pub words: String,
@@ -48,7 +48,7 @@ pub struct Driver {
     began: Instant,
     /// Set to heal all faults and stop injecting new ones.
     pub over: AtomicBool,
-    told: Mutex<Vec<Told>>,
+    told: Mutex<Vec<InjectedFault>>,
     wrong: Mutex<Vec<String>>,
 }
 
@@ -63,14 +63,14 @@ impl Driver {
     }
 
     /// Returns the faults injected so far.
-    pub fn told(&self) -> Vec<Told> {
+    pub fn injected(&self) -> Vec<InjectedFault> {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner).clone();
         told.sort_by_key(|one| one.from_ms);
         told
     }
 
     /// Returns the errors that occurred while injecting or healing faults.
-    pub fn wrong(&self) -> Vec<String> {
+    pub fn fault_errors(&self) -> Vec<String> {
         self.wrong.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -91,7 +91,7 @@ impl Driver {
             if left_ms == 0 {
                 return true;
             }
-            std::thread::park_timeout(TURN.min(Duration::from_millis(left_ms)));
+            std::thread::park_timeout(POLL_INTERVAL.min(Duration::from_millis(left_ms)));
         }
     }
 
@@ -104,15 +104,15 @@ impl Driver {
             let nodes = self.nodes(&step.fault);
             let from_ms = self.now_ms();
             println!("{:>8.1} s  {}", from_ms as f64 / 1000.0, describe(&step.fault, &nodes));
-            self.one(step, &nodes);
+            self.run_step(step, &nodes);
             let to_ms = self.now_ms();
-            let told = Told {
+            let told = InjectedFault {
                 from_ms,
                 to_ms,
                 words: describe(&step.fault, &nodes),
                 kind: step.fault.kind(),
                 nodes,
-                is_away: step.fault.takes_away(),
+                is_away: step.fault.disables_nodes(),
             };
             self.told.lock().unwrap_or_else(PoisonError::into_inner).push(told);
         }
@@ -122,10 +122,10 @@ impl Driver {
     fn nodes(&self, fault: &Fault) -> Vec<usize> {
         let ids = self.cluster.ids();
         let leader = self.watch.leader().unwrap_or(1);
-        let resolve = |who: &Who| match who {
-            Who::Leader => vec![leader],
-            Who::These(nodes) => nodes.clone(),
-            Who::All => ids.clone(),
+        let resolve = |who: &FaultTarget| match who {
+            FaultTarget::Leader => vec![leader],
+            FaultTarget::These(nodes) => nodes.clone(),
+            FaultTarget::All => ids.clone(),
         };
         match fault {
             Fault::Kill(who) | Fault::Restart(who) | Fault::Pause(who) | Fault::Clock(who, _) => {
@@ -140,7 +140,7 @@ impl Driver {
     }
 
     /// Starts a fault, waits, and heals the fault.
-    fn one(&self, step: &Step, nodes: &[usize]) {
+    fn run_step(&self, step: &Step, nodes: &[usize]) {
         let cluster = &self.cluster;
         match &step.fault {
             Fault::Kill(_) => {
@@ -162,10 +162,10 @@ impl Driver {
             }
             Fault::Clock(_, seconds) => {
                 for node in nodes {
-                    self.note(cluster.bend_clock(*node, *seconds));
+                    self.note(cluster.offset_clock(*node, *seconds));
                 }
                 self.until(step.until_ms);
-                nodes.iter().for_each(|node| self.note(cluster.bend_clock(*node, 0)));
+                nodes.iter().for_each(|node| self.note(cluster.offset_clock(*node, 0)));
             }
             Fault::Cut(Shape::Flapping(_)) => self.flap(step, nodes),
             Fault::Reset => {
@@ -239,12 +239,12 @@ impl Driver {
     pub fn heal(&self) {
         self.note(self.cluster.net.set(&Links::new()));
         for node in self.cluster.ids() {
-            if self.cluster.runs(node) {
+            if self.cluster.is_running(node) {
                 self.cluster.signal(node, Signal::CONT);
             } else {
                 self.note(self.cluster.start(node));
             }
-            self.note(self.cluster.bend_clock(node, 0));
+            self.note(self.cluster.offset_clock(node, 0));
         }
     }
 }
@@ -259,7 +259,7 @@ fn describe(fault: &Fault, nodes: &[usize]) -> String {
 }
 
 /// Splits the faults by node, for the timeline.
-pub fn bars(told: &[Told]) -> Vec<Bar> {
+pub fn bars(told: &[InjectedFault]) -> Vec<Bar> {
     told.iter()
         .flat_map(|one| {
             one.nodes.iter().map(|node| Bar {

@@ -16,7 +16,7 @@ use raftq::wire::message::{ClusterStatus, Filter, Reply, Request};
 
 use crate::cluster::Cluster;
 use crate::record::{Record, seen};
-use crate::verify::LOOKERS;
+use crate::verify::FINAL_READERS;
 
 /// How long a healed cluster may take to recover, to finish its jobs, and to report equal digests.
 pub const HEALING_MAX: Duration = Duration::from_secs(90);
@@ -30,17 +30,17 @@ const REQUEST_MAX: Duration = Duration::from_secs(5);
 const PAGE: u32 = 500;
 
 /// The state of each job as one node reported it.
-pub type Shown = BTreeMap<JobId, (Status, u64)>;
+pub type JobStates = BTreeMap<JobId, (Status, u64)>;
 
 /// The client that inspects the cluster.
-pub struct Looker {
+pub struct Inspector {
     client: Client,
     cluster: Arc<Cluster>,
     /// Jobs that this client submitted to advance the log.
     fillers: Mutex<BTreeSet<JobId>>,
 }
 
-impl Looker {
+impl Inspector {
     pub fn new(cluster: &Arc<Cluster>) -> Result<Self, Error> {
         let builder = Client::builder().seeds(cluster.addrs()).name("nemesis-looker");
         let client = builder.request_timeout(REQUEST_MAX).build()?;
@@ -55,7 +55,7 @@ impl Looker {
     }
 
     /// Returns whether a node responds at this address.
-    pub async fn answers(&self, addr: &str) -> bool {
+    pub async fn responds(&self, addr: &str) -> bool {
         let options = CallOptions::timeout(Duration::from_millis(300)).node(addr);
         self.client.call(Request::Ping, options).await.is_ok()
     }
@@ -71,7 +71,7 @@ impl Looker {
     }
 
     /// Waits until a leader is in contact with every node, and returns how long that took.
-    pub async fn whole(&self, limit: Duration) -> Option<Duration> {
+    pub async fn wait_connected(&self, limit: Duration) -> Option<Duration> {
         let began = Instant::now();
         while began.elapsed() < limit {
             let status = self.status().await;
@@ -86,7 +86,7 @@ impl Looker {
     }
 
     /// Waits until all of these jobs have finished, and returns any violations.
-    pub async fn ended(&self, jobs: &[JobId]) -> Vec<String> {
+    pub async fn wait_finished(&self, jobs: &[JobId]) -> Vec<String> {
         let end = Instant::now() + HEALING_MAX;
         let mut wrong = Vec::new();
         for chunk in jobs.chunks(500) {
@@ -117,7 +117,7 @@ impl Looker {
         while Instant::now() < end {
             if let Some(status) = self.status().await {
                 let target = *target.get_or_insert(status.commit_index);
-                if let Some(differ) = differing(&status) {
+                if let Some(differ) = digest_mismatch(&status) {
                     return Err(differ);
                 }
                 if let Some(index) = self.equal(&status).filter(|index| *index > target) {
@@ -146,16 +146,16 @@ impl Looker {
     }
 
     /// Reads every job from every node, and records the responses.
-    pub async fn everything(
+    pub async fn read_all_jobs(
         &self,
         cluster: &Cluster,
         record: &Arc<Record>,
-    ) -> Result<Vec<Shown>, String> {
+    ) -> Result<Vec<JobStates>, String> {
         let fillers = self.fillers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut all = Vec::new();
         for node in cluster.ids() {
             let addr = cluster.net.addr(node);
-            let mut shown = Shown::new();
+            let mut shown = JobStates::new();
             let mut after = None;
             loop {
                 let call_us = record.now_us();
@@ -186,11 +186,11 @@ impl Looker {
 
 fn note(record: &Record, node: usize, call_us: u64, job: &JobView) {
     let op = Op::Look { seen: Some(seen(job)) };
-    record.operation(LOOKERS + node as u64, job.id, call_us, Some(record.now_us()), op);
+    record.operation(FINAL_READERS + node as u64, job.id, call_us, Some(record.now_us()), op);
 }
 
 /// Finds two nodes with different digests at the same index.
-fn differing(status: &ClusterStatus) -> Option<String> {
+fn digest_mismatch(status: &ClusterStatus) -> Option<String> {
     let known = |at: usize| {
         status.nodes.get(at).filter(|node| node.digest_index > Index(0) && !node.digest.is_empty())
     };

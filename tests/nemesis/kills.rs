@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::args::Args;
 use crate::finish::HEALING_MAX;
-use crate::run::fresh;
+use crate::run::create_output_dir;
 use crate::stage::{Stage, Trace, interrupts, network};
 use crate::verify::Findings;
 
@@ -78,11 +78,11 @@ pub fn run(args: &Args, cycles: u64) -> Result<bool, String> {
     let began = Instant::now();
     while score.cycles < cycles {
         let count = ROUND_MAX.min(cycles - score.cycles);
-        let folder = fresh(&out.join(format!("round-{}", args.nodes)))?;
+        let folder = create_output_dir(&out.join(format!("round-{}", args.nodes)))?;
         let findings = round(args, &folder, &mut score, count, &stopped)?;
         if !findings.violations.is_empty() {
-            findings.tell();
-            println!("kill9: repeat it: {}", args.again(""));
+            findings.print();
+            println!("kill9: repeat it: {}", args.reproduce_command(""));
             println!("kill9: what was found with is in {}", folder.display());
             return Ok(false);
         }
@@ -154,11 +154,11 @@ fn cycle(
         stage.cluster.start(*node)?;
     }
     let started = Instant::now();
-    let whole = task::block_on(stage.looker.whole(HEALING_MAX));
-    let mut wrong = stage.cluster.ended_by_themselves();
+    let whole = task::block_on(stage.inspector.wait_connected(HEALING_MAX));
+    let mut wrong = stage.cluster.unexpected_exits();
     if whole.is_none() {
         wrong.push(format!("cycle {number}: the cluster is not whole after {HEALING_MAX:?}"));
-    } else if let Err(why) = task::block_on(stage.looker.digests()) {
+    } else if let Err(why) = task::block_on(stage.inspector.digests()) {
         wrong.push(format!("cycle {number}: {why}"));
     }
     println!(

@@ -11,15 +11,15 @@ const PORTS: Range<u16> = 23_000..32_000;
 /// The address of each node. Each run has its own IP address, so that no other test can listen on a
 /// node's former address.
 #[derive(Debug, Default)]
-pub struct Loopback(Mutex<Given>);
+pub struct Loopback(Mutex<Assigned>);
 
 #[derive(Debug, Default)]
-struct Given {
+struct Assigned {
     addrs: BTreeMap<usize, String>,
     tried: usize,
 }
 
-impl Given {
+impl Assigned {
     fn fresh(&mut self) -> String {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let ports = PORTS.cycle().skip(self.tried).take(PORTS.len()).inspect(|_| self.tried += 1);
@@ -31,24 +31,24 @@ impl Given {
 }
 
 impl Loopback {
-    fn given(&self) -> MutexGuard<'_, Given> {
+    fn assigned(&self) -> MutexGuard<'_, Assigned> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a node's address, and assigns one if necessary.
     pub fn addr(&self, node: usize) -> String {
-        let mut given = self.given();
-        let addr = given.addrs.remove(&node).unwrap_or_else(|| given.fresh());
-        given.addrs.insert(node, addr.clone());
+        let mut assigned = self.assigned();
+        let addr = assigned.addrs.remove(&node).unwrap_or_else(|| assigned.fresh());
+        assigned.addrs.insert(node, addr.clone());
         addr
     }
 
     pub fn vacate(&self, node: usize) {
-        self.given().addrs.remove(&node);
+        self.assigned().addrs.remove(&node);
     }
 
     /// Returns an unused address.
     pub fn spare(&self) -> String {
-        self.given().fresh()
+        self.assigned().fresh()
     }
 }

@@ -19,7 +19,7 @@ use crate::finish::HEALING_MAX;
 use crate::loopback::Loopback;
 use crate::net::Net;
 use crate::report::totals;
-use crate::run::fresh;
+use crate::run::create_output_dir;
 use crate::stage::{Stage, Trace, interrupts};
 use crate::verify::Findings;
 
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const DEAD_MS: std::ops::Range<u64> = 0..700;
 
 /// The delay between requesting a change and killing the leader, roughly the duration of a change.
-const AMID_MS: std::ops::Range<u64> = 0..60;
+const KILL_DELAY_MS: std::ops::Range<u64> = 0..60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
@@ -68,10 +68,10 @@ impl Change {
 
 /// Returns whether all checks passed, or an error if the run could not be carried out.
 pub fn run(args: &Args) -> Result<bool, String> {
-    let out = fresh(&args.out)?;
+    let out = create_output_dir(&args.out)?;
     let stopped = interrupts()?;
     let _trace = Trace::leave(&out)?;
-    println!("members: {}; everything in {}", args.again(""), out.display());
+    println!("members: {}; everything in {}", args.reproduce_command(""), out.display());
     let net = Arc::new(Loopback::default());
     let mut stage = Stage::set(args, args.seed, Net::Loopback(Arc::clone(&net)), &out)?;
     let mut changer = Changer {
@@ -96,7 +96,7 @@ pub fn run(args: &Args) -> Result<bool, String> {
     findings.add("every kind of change happens", counts.len(), never.collect());
     let acknowledged = totals(&stage.record.samples()).acknowledged;
     stage.check(&mut findings);
-    findings.tell();
+    findings.print();
     let counts = counts.iter().map(|(change, count)| format!("{count} {}", change.words()));
     println!(
         "members: {} violations in {acknowledged} operations; {}",
@@ -124,7 +124,7 @@ impl Changer<'_> {
     fn rounds(&mut self, end_ms: u64) -> Result<(), String> {
         let mut leader = self.settle()?;
         // Drop `--peers`, so that nodes must take the other addresses from the log.
-        self.cluster.ids().into_iter().for_each(|id| self.cluster.set_place(id, &[]));
+        self.cluster.ids().into_iter().for_each(|id| self.cluster.set_peer_flags(id, &[]));
         for (number, part) in ROUND.iter().cycle().enumerate() {
             let mut changes = part.to_vec();
             self.rng.shuffle(&mut changes);
@@ -167,7 +167,7 @@ impl Changer<'_> {
             Change::Move => {
                 self.cluster.kill(&[any]);
                 self.net.vacate(any);
-                self.stage.attend(any);
+                self.stage.monitor(any);
                 self.crash(any)?
             }
             Change::Replace => self.replace(any)?,
@@ -189,9 +189,9 @@ impl Changer<'_> {
     }
 
     /// Kills the leader during a change, one time in three.
-    fn disturb(&mut self, leader: usize) -> Result<(), String> {
+    fn maybe_kill_leader(&mut self, leader: usize) -> Result<(), String> {
         if self.rng.u8(..3) == 0 {
-            std::thread::sleep(Duration::from_millis(self.rng.u64(AMID_MS)));
+            std::thread::sleep(Duration::from_millis(self.rng.u64(KILL_DELAY_MS)));
             println!("{:>12}node {leader}, which leads, is killed amid the next change", "");
             self.crash(leader)?;
         }
@@ -201,10 +201,10 @@ impl Changer<'_> {
     fn add(&mut self, flags: &[&str], leader: usize) -> Result<usize, String> {
         let seeds = self.cluster.addrs().join(",");
         let id = self.cluster.add();
-        self.cluster.set_place(id, &[&["--join", &seeds], flags].concat());
+        self.cluster.set_peer_flags(id, &[&["--join", &seeds], flags].concat());
         self.cluster.start(id)?;
-        self.stage.attend(id);
-        self.disturb(leader).map(|()| id)
+        self.stage.monitor(id);
+        self.maybe_kill_leader(leader).map(|()| id)
     }
 
     /// Removes a node, which must then exit. A follower may be down during its removal, and learns
@@ -213,10 +213,10 @@ impl Changer<'_> {
         if id != leader && self.rng.bool() {
             self.cluster.kill(&[id]);
         }
-        let removal = self.stage.looker.remove(id);
-        self.disturb(leader)?;
+        let removal = self.stage.inspector.remove(id);
+        self.maybe_kill_leader(leader)?;
         block_on(removal).map_err(|error| error.to_string())?;
-        self.cluster.see_off(id).map(|()| id)
+        self.cluster.check_removed_node_exits(id).map(|()| id)
     }
 
     /// Gives a node an empty directory, and starts the old directory as soon as it has been
@@ -229,18 +229,18 @@ impl Changer<'_> {
         let old_addr = if self.rng.bool() {
             let addr = self.net.addr(id);
             self.net.vacate(id);
-            self.stage.attend(id);
+            self.stage.monitor(id);
             addr
         } else {
             self.net.spare()
         };
-        self.cluster.set_place(id, &["--join", &self.cluster.addrs().join(","), "--replace"]);
+        self.cluster.set_peer_flags(id, &["--join", &self.cluster.addrs().join(","), "--replace"]);
         self.cluster.start(id)?;
         let addr = self.net.addr(id);
         self.until("the new directory has its place", |_| {
-            block_on(self.stage.looker.answers(&addr))
+            block_on(self.stage.inspector.responds(&addr))
         })?;
-        self.cluster.bring_back(id, &old, &old_addr).map(|()| id)
+        self.cluster.check_retired_directory(id, &old, &old_addr).map(|()| id)
     }
 
     /// Waits until the membership matches the running nodes and their addresses, and every node has
@@ -269,10 +269,10 @@ impl Changer<'_> {
     ) -> Result<ClusterStatus, String> {
         let end = Instant::now() + HEALING_MAX;
         loop {
-            if let Some(ended) = self.cluster.ended_by_themselves().pop() {
+            if let Some(ended) = self.cluster.unexpected_exits().pop() {
                 return Err(ended);
             }
-            match block_on(self.stage.looker.status()) {
+            match block_on(self.stage.inspector.status()) {
                 Some(status) if holds(&status) => return Ok(status),
                 last if Instant::now() >= end || self.stopped.load(Ordering::SeqCst) => {
                     return Err(format!("not within {HEALING_MAX:?}: {what}; last seen: {last:?}"));

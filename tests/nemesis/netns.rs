@@ -11,7 +11,7 @@ use crate::net::{Link, Links};
 const PORT: u16 = 7100;
 
 /// The maximum time that a packet waits in the queue of a rate-limited link.
-const NARROW_LATENCY: &str = "400ms";
+const QUEUE_LATENCY: &str = "400ms";
 
 #[derive(Debug)]
 pub struct Netns {
@@ -42,7 +42,7 @@ impl Netns {
         run("ip", &["addr", "add", &format!("{}.254/24", self.subnet), "dev", &bridge])?;
         run("ip", &["link", "set", &bridge, "up"])?;
         for node in 1..=self.nodes {
-            let (space, outer) = (self.space(node), self.outer(node));
+            let (space, outer) = (self.namespace(node), self.host_interface(node));
             run("ip", &["netns", "add", &space])?;
             let inner = ["peer", "name", "eth0", "netns", &space];
             run("ip", &[&["link", "add", &outer, "type", "veth"][..], &inner].concat())?;
@@ -61,11 +61,11 @@ impl Netns {
         format!("{}b", self.name)
     }
 
-    fn space(&self, node: usize) -> String {
+    fn namespace(&self, node: usize) -> String {
         format!("{}-{node}", self.name)
     }
 
-    fn outer(&self, node: usize) -> String {
+    fn host_interface(&self, node: usize) -> String {
         format!("{}v{node}", self.name)
     }
 
@@ -75,7 +75,7 @@ impl Netns {
 
     /// Returns the arguments to put before a node's command.
     pub fn prefix(&self, node: usize) -> Vec<String> {
-        ["ip", "netns", "exec", &self.space(node)].map(ToString::to_string).to_vec()
+        ["ip", "netns", "exec", &self.namespace(node)].map(ToString::to_string).to_vec()
     }
 
     /// Applies these faults, and heals all other links.
@@ -89,7 +89,7 @@ impl Netns {
             self.filter(node, &into)?;
             let rates = links.iter().filter(|((from, _), _)| *from == node);
             let bytes_s = rates.map(|(_, link)| link.bytes_s).max().unwrap_or_default();
-            self.narrow(node, bytes_s)?;
+            self.limit_rate(node, bytes_s)?;
         }
         Ok(())
     }
@@ -110,13 +110,13 @@ impl Netns {
             }
         }
         rules.push_str("COMMIT\n");
-        let words = ["netns", "exec", &self.space(node), "iptables-restore"];
+        let words = ["netns", "exec", &self.namespace(node), "iptables-restore"];
         run_with("ip", &words, rules.as_bytes())
     }
 
     /// Limits a node's outgoing rate. 0 means no limit.
-    fn narrow(&self, node: usize, bytes_s: u64) -> Result<(), String> {
-        let outer = self.space(node);
+    fn limit_rate(&self, node: usize, bytes_s: u64) -> Result<(), String> {
+        let outer = self.namespace(node);
         let base = ["-n", &outer, "qdisc"];
         // This fails if there is no qdisc to delete, which is harmless.
         let _none = run("tc", &[&base[..], &["del", "dev", "eth0", "root"]].concat()).is_err();
@@ -124,7 +124,7 @@ impl Netns {
             return Ok(());
         }
         let rate = format!("{}kbit", bytes_s * 8 / 1000);
-        let limit = ["tbf", "rate", &rate, "burst", "16kb", "latency", NARROW_LATENCY];
+        let limit = ["tbf", "rate", &rate, "burst", "16kb", "latency", QUEUE_LATENCY];
         run("tc", &[&base[..], &["add", "dev", "eth0", "root"], &limit].concat())
     }
 
@@ -133,7 +133,7 @@ impl Netns {
         for node in 1..=self.nodes {
             for other in (1..=self.nodes).filter(|other| *other != node) {
                 let to = format!("{}.{other}", self.subnet);
-                run("ip", &["netns", "exec", &self.space(node), "ss", "-K", "dst", &to])?;
+                run("ip", &["netns", "exec", &self.namespace(node), "ss", "-K", "dst", &to])?;
             }
         }
         Ok(())
@@ -149,8 +149,8 @@ impl Drop for Netns {
         for node in 1..=self.nodes {
             // The kernel destroys a namespace and its link asynchronously, so delete the link
             // first.
-            take_away(["link", "del", &self.outer(node)]);
-            take_away(["netns", "del", &self.space(node)]);
+            take_away(["link", "del", &self.host_interface(node)]);
+            take_away(["netns", "del", &self.namespace(node)]);
         }
         take_away(["link", "del", &self.bridge()]);
     }

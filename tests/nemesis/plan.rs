@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 /// The target of a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum FaultTarget {
     /// The node that is the leader when the fault starts.
     Leader,
     These(Vec<usize>),
@@ -15,27 +15,27 @@ pub enum Who {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// These nodes are cut off from all others, which stay connected.
-    Alone(Who),
+    Alone(FaultTarget),
     /// These nodes can receive but not send.
-    Mute(Who),
+    Mute(FaultTarget),
     /// These nodes can send but not receive.
-    Deaf(Who),
+    Deaf(FaultTarget),
     /// Two groups are cut off from each other, and one node can reach both.
     Bridge { middle: usize, group: Vec<usize> },
     /// The partition comes and goes a few times per second.
-    Flapping(Who),
+    Flapping(FaultTarget),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL, with a restart when the fault ends.
-    Kill(Who),
+    Kill(FaultTarget),
     /// A graceful stop and a restart.
-    Restart(Who),
+    Restart(FaultTarget),
     /// SIGSTOP, with SIGCONT when the fault ends.
-    Pause(Who),
+    Pause(FaultTarget),
     /// The wall clock is shifted by this many seconds.
-    Clock(Who, i64),
+    Clock(FaultTarget, i64),
     /// A network partition.
     Cut(Shape),
     Delay {
@@ -121,7 +121,7 @@ impl Fault {
 
     /// Returns whether the affected nodes cannot take part in the cluster for the whole fault. They
     /// still can across a bridge or a flapping link.
-    pub fn takes_away(&self) -> bool {
+    pub fn disables_nodes(&self) -> bool {
         match self {
             Self::Kill(_) | Self::Restart(_) | Self::Pause(_) => true,
             Self::Cut(shape) => !matches!(shape, Shape::Bridge { .. } | Shape::Flapping(_)),
@@ -138,7 +138,7 @@ impl Fault {
     }
 }
 
-impl Who {
+impl FaultTarget {
     fn words(&self) -> String {
         match self {
             Self::Leader => "the leader".into(),
@@ -178,14 +178,14 @@ pub const CALM_MS: u64 = 8_000;
 /// Generates the schedule of a run.
 pub fn plan(seed: u64, faults_ms: u64, nodes: usize) -> Plan {
     let mut rng = Rng::with_seed(seed);
-    let processes = track(&mut rng, faults_ms, nodes, processes);
-    let network = track(&mut rng, faults_ms, nodes, network);
+    let processes = schedule_faults(&mut rng, faults_ms, nodes, processes);
+    let network = schedule_faults(&mut rng, faults_ms, nodes, network);
     debug_assert!(network.iter().all(|step| step.fault.is_of_network()));
     Plan { processes, network }
 }
 
 /// Schedules faults in sequence with pauses. Every kind occurs once before any kind repeats.
-fn track(
+fn schedule_faults(
     rng: &mut Rng,
     faults_ms: u64,
     nodes: usize,
@@ -221,8 +221,8 @@ pub fn calm_ends_ms(faults_ms: u64) -> Vec<u64> {
     (1..).map(|minute| minute * CALM_EVERY_MS).take_while(|at_ms| *at_ms < faults_ms).collect()
 }
 
-fn one(rng: &mut Rng, nodes: usize) -> Who {
-    Who::These(vec![rng.usize(1..=nodes)])
+fn one(rng: &mut Rng, nodes: usize) -> FaultTarget {
+    FaultTarget::These(vec![rng.usize(1..=nodes)])
 }
 
 /// Picks as many random nodes as may fail without losing the quorum.
@@ -245,20 +245,20 @@ fn processes(rng: &mut Rng, nodes: usize) -> Vec<(Fault, u64)> {
     let long_ms = 3_500..6_500;
     vec![
         (Fault::Kill(one(rng, nodes)), rng.u64(500..4_000)),
-        (Fault::Kill(Who::Leader), rng.u64(500..4_000)),
-        (Fault::Kill(Who::Leader), rng.u64(100..600)),
-        (Fault::Kill(Who::These(minority(rng, nodes))), rng.u64(1_500..5_000)),
-        (Fault::Kill(Who::All), rng.u64(300..1_500)),
+        (Fault::Kill(FaultTarget::Leader), rng.u64(500..4_000)),
+        (Fault::Kill(FaultTarget::Leader), rng.u64(100..600)),
+        (Fault::Kill(FaultTarget::These(minority(rng, nodes))), rng.u64(1_500..5_000)),
+        (Fault::Kill(FaultTarget::All), rng.u64(300..1_500)),
         (Fault::Restart(one(rng, nodes)), rng.u64(300..1_000)),
-        (Fault::Restart(Who::Leader), rng.u64(300..1_000)),
+        (Fault::Restart(FaultTarget::Leader), rng.u64(300..1_000)),
         // Shorter and longer than the leases of leaders (0.6 s) and workers (3 s).
-        (Fault::Pause(Who::Leader), rng.u64(short_ms.clone())),
-        (Fault::Pause(Who::Leader), rng.u64(long_ms.clone())),
+        (Fault::Pause(FaultTarget::Leader), rng.u64(short_ms.clone())),
+        (Fault::Pause(FaultTarget::Leader), rng.u64(long_ms.clone())),
         (Fault::Pause(one(rng, nodes)), rng.u64(short_ms)),
-        (Fault::Pause(Who::These(minority(rng, nodes))), rng.u64(long_ms)),
+        (Fault::Pause(FaultTarget::These(minority(rng, nodes))), rng.u64(long_ms)),
         (Fault::Clock(one(rng, nodes), hours(rng)), rng.u64(1_500..5_000)),
-        (Fault::Clock(Who::Leader, -hours(rng)), rng.u64(1_500..5_000)),
-        (Fault::Clock(Who::These(minority(rng, nodes)), hours(rng)), rng.u64(1_500..5_000)),
+        (Fault::Clock(FaultTarget::Leader, -hours(rng)), rng.u64(1_500..5_000)),
+        (Fault::Clock(FaultTarget::These(minority(rng, nodes)), hours(rng)), rng.u64(1_500..5_000)),
     ]
 }
 
@@ -271,16 +271,16 @@ fn network(rng: &mut Rng, nodes: usize) -> Vec<(Fault, u64)> {
     others.truncate((nodes - 1) / 2);
     others.sort_unstable();
     let cuts = [
-        Shape::Alone(Who::Leader),
+        Shape::Alone(FaultTarget::Leader),
         Shape::Alone(one(rng, nodes)),
-        Shape::Alone(Who::These(some(rng, nodes, nodes / 2))),
-        Shape::Alone(Who::These(some(rng, nodes, nodes / 2))),
-        Shape::Mute(Who::Leader),
-        Shape::Deaf(Who::Leader),
+        Shape::Alone(FaultTarget::These(some(rng, nodes, nodes / 2))),
+        Shape::Alone(FaultTarget::These(some(rng, nodes, nodes / 2))),
+        Shape::Mute(FaultTarget::Leader),
+        Shape::Deaf(FaultTarget::Leader),
         Shape::Mute(one(rng, nodes)),
         Shape::Deaf(one(rng, nodes)),
         Shape::Bridge { middle, group: others },
-        Shape::Flapping(Who::Leader),
+        Shape::Flapping(FaultTarget::Leader),
         Shape::Flapping(one(rng, nodes)),
     ];
     let mut deck: Vec<(Fault, u64)> =
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_leave_the_end_of_each_minute_calm_and_the_run_healed() {
+    fn each_minute_and_the_run_end_without_faults() {
         for seed in 0..200 {
             let plan = plan(seed, 300_000, 5);
             for step in plan.processes.iter().chain(&plan.network) {

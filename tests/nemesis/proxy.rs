@@ -51,7 +51,7 @@ impl State {
 pub struct Proxies {
     state: Arc<State>,
     /// The proxy address and the listen address of each node.
-    doors: Vec<(String, String)>,
+    endpoints: Vec<(String, String)>,
 }
 
 impl Proxies {
@@ -59,17 +59,17 @@ impl Proxies {
     pub fn new(nodes: usize) -> Result<Self, String> {
         let said = |error: std::io::Error| format!("no proxy: {error}");
         let hold = || StdListener::bind("127.0.0.1:0").map_err(said);
-        let doors: Vec<StdListener> = (0..nodes).map(|_| hold()).collect::<Result<_, _>>()?;
+        let endpoints: Vec<StdListener> = (0..nodes).map(|_| hold()).collect::<Result<_, _>>()?;
         // Hold all listeners together, so that the nodes get distinct free ports.
         let targets: Vec<StdListener> = (0..nodes).map(|_| hold()).collect::<Result<_, _>>()?;
         let state = Arc::new(State::default());
         let mut addrs = Vec::new();
-        for (at, (door, target)) in doors.into_iter().zip(&targets).enumerate() {
+        for (at, (door, target)) in endpoints.into_iter().zip(&targets).enumerate() {
             let target = target.local_addr().map_err(said)?.to_string();
             addrs.push((door.local_addr().map_err(said)?.to_string(), target.clone()));
             task::spawn(serve(door.into(), at + 1, target, Arc::clone(&state)));
         }
-        Ok(Self { state, doors: addrs })
+        Ok(Self { state, endpoints: addrs })
     }
 
     /// Applies these faults, and heals all other links.
@@ -84,12 +84,12 @@ impl Proxies {
 
     /// Returns the address of a node's proxy.
     pub fn addr(&self, node: usize) -> String {
-        self.doors[node - 1].0.clone()
+        self.endpoints[node - 1].0.clone()
     }
 
     /// Returns the node's own listen address.
     pub fn target(&self, node: usize) -> String {
-        self.doors[node - 1].1.clone()
+        self.endpoints[node - 1].1.clone()
     }
 }
 
@@ -98,7 +98,7 @@ async fn serve(door: TcpListener, node: usize, target: String, state: Arc<State>
     loop {
         match door.accept().await {
             Ok((caller, _)) => {
-                task::spawn(carry(caller, node, target.clone(), Arc::clone(&state)));
+                task::spawn(forward_connection(caller, node, target.clone(), Arc::clone(&state)));
             }
             Err(error) => {
                 eprintln!("nemesis: the proxy of node {node}: {error}");
@@ -109,7 +109,7 @@ async fn serve(door: TcpListener, node: usize, target: String, state: Arc<State>
 }
 
 /// Forwards one connection until either side closes it.
-async fn carry(mut caller: TcpStream, node: usize, target: String, state: Arc<State>) {
+async fn forward_connection(mut caller: TcpStream, node: usize, target: String, state: Arc<State>) {
     let Some((from, greeting)) = greeting(&mut caller).await else { return };
     let torn = state.torn.load(Ordering::SeqCst);
     let is_torn = || from != 0 && state.torn.load(Ordering::SeqCst) != torn;
@@ -126,8 +126,8 @@ async fn carry(mut caller: TcpStream, node: usize, target: String, state: Arc<St
     // If the node is down, close the caller's connection immediately.
     let Ok(callee) = TcpStream::connect(addr).await else { return };
     let _both = (caller.set_nodelay(true).is_ok(), callee.set_nodelay(true).is_ok());
-    let there = Way { pair: (from, node), torn, state: Arc::clone(&state) };
-    let back = Way { pair: (node, from), torn, state };
+    let there = Direction { pair: (from, node), torn, state: Arc::clone(&state) };
+    let back = Direction { pair: (node, from), torn, state };
     let out = there.pump(caller.clone(), callee.clone(), greeting);
     let home = back.pump(callee, caller, Vec::new());
     futures::future::join(out, home).await;
@@ -173,17 +173,17 @@ fn caller_of(said: &[u8]) -> Option<usize> {
 }
 
 /// One direction of one connection.
-struct Way {
+struct Direction {
     pair: Pair,
     torn: u64,
     state: Arc<State>,
 }
 
 /// A chunk in flight, with its arrival time.
-type Piece = (Instant, Bytes);
+type Chunk = (Instant, Bytes);
 
-impl Way {
-    fn is_torn(&self) -> bool {
+impl Direction {
+    fn was_reset(&self) -> bool {
         let is_between_nodes = self.pair.0 != 0 && self.pair.1 != 0;
         is_between_nodes && self.state.torn.load(Ordering::SeqCst) != self.torn
     }
@@ -194,14 +194,15 @@ impl Way {
         let reading = self.read(source.clone(), sender, first);
         let writing = self.write(target.clone(), receiver);
         futures::future::join(reading, writing).await;
-        let how = if self.is_torn() { std::net::Shutdown::Both } else { std::net::Shutdown::Write };
+        let how =
+            if self.was_reset() { std::net::Shutdown::Both } else { std::net::Shutdown::Write };
         let _ended_already = target.shutdown(how).is_err();
-        if self.is_torn() {
+        if self.was_reset() {
             let _ended_already = source.shutdown(how).is_err();
         }
     }
 
-    async fn read(&self, mut source: TcpStream, sender: channel::Sender<Piece>, first: Vec<u8>) {
+    async fn read(&self, mut source: TcpStream, sender: channel::Sender<Chunk>, first: Vec<u8>) {
         let mut rng = fastrand::Rng::new();
         let mut last = Instant::now();
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -215,12 +216,12 @@ impl Way {
                     match read.await {
                         Ok(Ok(0) | Err(_)) => return,
                         Ok(Ok(count)) => Bytes::copy_from_slice(&chunk[..count]),
-                        Err(_) if self.is_torn() => return,
+                        Err(_) if self.was_reset() => return,
                         Err(_) => continue,
                     }
                 }
             };
-            last = last.max(self.arrives(&piece, last, &mut rng));
+            last = last.max(self.arrival_time(&piece, last, &mut rng));
             if sender.send((last, piece)).await.is_err() {
                 return;
             }
@@ -228,7 +229,7 @@ impl Way {
     }
 
     /// Returns the arrival time of a chunk sent now. The previous chunk arrives at `last`.
-    fn arrives(&self, piece: &Bytes, last: Instant, rng: &mut fastrand::Rng) -> Instant {
+    fn arrival_time(&self, piece: &Bytes, last: Instant, rng: &mut fastrand::Rng) -> Instant {
         let link = self.state.link(self.pair);
         let mut delay_ms = link.delay_ms + rng.u64(0..=link.jitter_ms);
         while link.loss_percent > 0 && rng.u32(0..100) < link.loss_percent && delay_ms < 3_000 {
@@ -243,22 +244,22 @@ impl Way {
         }
     }
 
-    async fn write(&self, mut target: TcpStream, receiver: channel::Receiver<Piece>) {
+    async fn write(&self, mut target: TcpStream, receiver: channel::Receiver<Chunk>) {
         while let Ok((due, piece)) = receiver.recv().await {
             let early = due.saturating_duration_since(Instant::now());
             if !early.is_zero() {
                 task::sleep(early).await;
             }
-            while self.state.link(self.pair).blocked && !self.is_torn() {
+            while self.state.link(self.pair).blocked && !self.was_reset() {
                 task::sleep(BLOCKED_PAUSE).await;
             }
-            if self.is_torn() || target.write_all(&piece).await.is_err() {
+            if self.was_reset() || target.write_all(&piece).await.is_err() {
                 let _ended_already = target.shutdown(std::net::Shutdown::Both).is_err();
                 return;
             }
         }
         // The end of stream must not cross a blocked link either.
-        while self.state.link(self.pair).blocked && !self.is_torn() {
+        while self.state.link(self.pair).blocked && !self.was_reset() {
             task::sleep(BLOCKED_PAUSE).await;
         }
     }
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn blocked_direction_holds_its_bytes_and_the_other_goes_on() {
+    fn blocking_one_direction_buffers_it_and_spares_the_other() {
         task::block_on(async {
             let proxies = Proxies::new(1).expect("ports");
             let node = TcpListener::bind(proxies.target(1)).await.expect("the node's port");

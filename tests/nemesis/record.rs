@@ -37,7 +37,7 @@ pub struct Sample {
 
 /// What is known about a job apart from its operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ticket {
+pub struct JobInfo {
     /// Whether a submit of the job was acknowledged.
     pub acknowledged: bool,
     /// Whether the job is a command for the built-in workers.
@@ -45,9 +45,9 @@ pub struct Ticket {
 }
 
 #[derive(Debug, Default)]
-struct Books {
+struct RecordState {
     lines: Vec<Line>,
-    tickets: BTreeMap<JobId, Ticket>,
+    tickets: BTreeMap<JobId, JobInfo>,
     samples: Vec<Sample>,
     errors: BTreeMap<String, u64>,
 }
@@ -55,7 +55,7 @@ struct Books {
 #[derive(Debug)]
 pub struct Record {
     began: Instant,
-    books: Mutex<Books>,
+    books: Mutex<RecordState>,
     file: Mutex<BufWriter<File>>,
 }
 
@@ -71,7 +71,7 @@ impl Record {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
+    fn books(&self) -> MutexGuard<'_, RecordState> {
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,7 +121,7 @@ impl Record {
     }
 
     /// Returns every job that was ever submitted.
-    pub fn tickets(&self) -> BTreeMap<JobId, Ticket> {
+    pub fn tickets(&self) -> BTreeMap<JobId, JobInfo> {
         self.books().tickets.clone()
     }
 

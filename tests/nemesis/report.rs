@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::args::Args;
-use crate::faults::Told;
+use crate::faults::InjectedFault;
 use crate::plan::Kind;
 use crate::record::{Class, Sample};
 use crate::svg::percentile;
 use crate::verify::Findings;
 
 /// The caption of the timeline.
-const READING: &str = "\
+const CAPTION: &str = "\
 A lane a node: the blue line above is the time it led, with the number of its term; below it what befell the process or \
 its clock, and below that what befell its links. Below the lanes is what clients got: gaps are the time that a new \
 leader takes, or, where the ground is red, times in which too few nodes ran and heard each other for anything to be \
@@ -24,7 +24,7 @@ pub struct Report<'a> {
     /// Warnings about faults that this machine could not inject.
     pub missing: &'a [String],
     /// The injected faults.
-    pub told: &'a [Told],
+    pub told: &'a [InjectedFault],
     /// The number of leaders seen.
     pub reigns: usize,
     pub samples: &'a [Sample],
@@ -70,7 +70,7 @@ impl Report<'_> {
         for violation in violations {
             line(&mut out, &format!("- {violation}"));
         }
-        line(&mut out, &format!("\nRepeat it: `{}`\n", self.args.again(self.net)));
+        line(&mut out, &format!("\nRepeat it: `{}`\n", self.args.reproduce_command(self.net)));
         let net = match self.net {
             "netns" => {
                 "Each node ran in a network namespace of its own; links were cut by iptables."
@@ -82,7 +82,7 @@ impl Report<'_> {
             line(&mut out, &format!("\n**Not done here:** {missing}"));
         }
         line(&mut out, "\n![faults above, operations and latency below](timeline.svg)\n");
-        line(&mut out, READING);
+        line(&mut out, CAPTION);
         self.checks(&mut out);
         self.figures(&mut out);
         self.faults(&mut out);

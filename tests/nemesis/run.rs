@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use async_std::task;
 
 use crate::args::Args;
-use crate::cluster::bends_clocks;
+use crate::cluster::has_faketime;
 use crate::faults::{Driver, bars};
 use crate::finish::HEALING_MAX;
 use crate::net::Net;
@@ -21,11 +21,11 @@ use crate::svg::Picture;
 use crate::verify::Findings;
 
 /// How long the load continues after all faults are healed.
-const AFTER: Duration = Duration::from_secs(4);
+const LOAD_AFTER_HEALING: Duration = Duration::from_secs(4);
 
 /// Removes the faults that this machine cannot inject from the schedule, and reports them.
-fn possible(mut plan: Plan, net: &Net, missing: &mut Vec<String>) -> Plan {
-    if !bends_clocks() {
+fn supported_faults(mut plan: Plan, net: &Net, missing: &mut Vec<String>) -> Plan {
+    if !has_faketime() {
         let text = "libfaketime is not installed: no clock jumps (apt-get install libfaketime)";
         missing.push(text.into());
         plan.processes.retain(|step| !matches!(step.fault, Fault::Clock(..)));
@@ -43,14 +43,14 @@ fn thread(name: &str, what: impl FnOnce() + Send + 'static) -> Result<JoinHandle
 
 /// Returns whether all checks passed, or an error if the run could not be carried out.
 pub fn run(args: &Args) -> Result<bool, String> {
-    let out = fresh(&args.out)?;
+    let out = create_output_dir(&args.out)?;
     let stopped = interrupts()?;
     let _trace = Trace::leave(&out)?;
     let mut missing = Vec::new();
     let net = network(args, &mut missing)?;
     let net_word = net.word();
     let schedule = plan(args.seed, args.faults_ms(), args.nodes);
-    let schedule = possible(schedule, &net, &mut missing);
+    let schedule = supported_faults(schedule, &net, &mut missing);
     println!(
         "nemesis: {} nodes, {} minutes, seed {}, --net {net_word}; everything in {}",
         args.nodes,
@@ -63,19 +63,23 @@ pub fn run(args: &Args) -> Result<bool, String> {
     let (cluster, watch) = (Arc::clone(&stage.cluster), Arc::clone(&stage.watch));
     let driver = Arc::new(Driver::new(cluster, watch, stage.began));
     let mut findings = Findings::default();
-    let recoveries = torment(args, &stage, &driver, schedule, &stopped, &mut findings)?;
+    let recoveries = inject_faults(args, &stage, &driver, schedule, &stopped, &mut findings)?;
     if stopped.load(Ordering::SeqCst) {
         return Err("interrupted; nothing was checked".into());
     }
     let healed_ms = stage.now_ms();
-    let (whole, recoveries) = healed(&stage, healed_ms, recoveries);
+    let (whole, recoveries) = wait_recovered(&stage, healed_ms, recoveries);
     findings.add("the cluster is whole after healing", "1 time", whole);
-    std::thread::sleep(AFTER);
+    std::thread::sleep(LOAD_AFTER_HEALING);
     let end_ms = stage.now_ms();
     stage.check(&mut findings);
-    findings.add("the nemesis itself does as planned", driver.told().len(), driver.wrong());
+    findings.add(
+        "the nemesis itself does as planned",
+        driver.injected().len(),
+        driver.fault_errors(),
+    );
 
-    let (samples, told, reigns) = (stage.record.samples(), driver.told(), stage.watch.reigns());
+    let (samples, told, reigns) = (stage.record.samples(), driver.injected(), stage.watch.reigns());
     let report = Report {
         args,
         net: net_word,
@@ -113,17 +117,17 @@ pub fn run(args: &Args) -> Result<bool, String> {
         samples: &samples,
     };
     write(&out.join("timeline.svg"), &picture.draw())?;
-    findings.tell();
+    findings.print();
     println!("nemesis: {counts}");
     println!("nemesis: report in {}", out.join("report.md").display());
     if !findings.violations.is_empty() {
-        println!("nemesis: repeat it: {}", args.again(net_word));
+        println!("nemesis: repeat it: {}", args.reproduce_command(net_word));
     }
     Ok(findings.violations.is_empty())
 }
 
 /// Runs the schedule, then heals all faults. Returns the recovery time of each calm period.
-fn torment(
+fn inject_faults(
     args: &Args,
     stage: &Stage,
     driver: &Arc<Driver>,
@@ -141,7 +145,7 @@ fn torment(
     for end_ms in calm_ends_ms(args.faults_ms()) {
         let calm_ms = end_ms.saturating_sub(CALM_MS);
         wait_until(stage, calm_ms, stopped, &mut ended);
-        let took = task::block_on(stage.looker.whole(Duration::from_millis(CALM_MS)));
+        let took = task::block_on(stage.inspector.wait_connected(Duration::from_millis(CALM_MS)));
         recoveries.push(recovery(calm_ms, took));
     }
     wait_until(stage, args.faults_ms(), stopped, &mut ended);
@@ -158,15 +162,19 @@ fn torment(
 }
 
 /// Waits for the healed cluster to recover. Returns any violations, and all recovery times.
-fn healed(stage: &Stage, at_ms: u64, mut recoveries: Vec<String>) -> (Vec<String>, Vec<String>) {
-    let whole = task::block_on(stage.looker.whole(HEALING_MAX));
+fn wait_recovered(
+    stage: &Stage,
+    at_ms: u64,
+    mut recoveries: Vec<String>,
+) -> (Vec<String>, Vec<String>) {
+    let whole = task::block_on(stage.inspector.wait_connected(HEALING_MAX));
     recoveries.push(recovery(at_ms, whole));
     let late = whole.is_none().then(|| format!("not within {HEALING_MAX:?} of healing"));
     (late.into_iter().collect(), recoveries)
 }
 
 /// Creates an empty directory. Deletes an earlier run's files, but fails on any other content.
-pub fn fresh(out: &Path) -> Result<std::path::PathBuf, String> {
+pub fn create_output_dir(out: &Path) -> Result<std::path::PathBuf, String> {
     let said = |error: std::io::Error| format!("{}: {error}", out.display());
     if ["history.jsonl", "node1.clock"].iter().any(|name| out.join(name).exists()) {
         fs::remove_dir_all(out).map_err(said)?;
@@ -194,7 +202,7 @@ fn recovery(at_ms: u64, took: Option<Duration>) -> String {
 fn wait_until(stage: &Stage, at_ms: u64, stopped: &AtomicBool, ended: &mut Vec<String>) {
     let at = stage.began + Duration::from_millis(at_ms);
     while Instant::now() < at && !stopped.load(Ordering::SeqCst) {
-        ended.extend(stage.cluster.ended_by_themselves());
+        ended.extend(stage.cluster.unexpected_exits());
         std::thread::park_timeout(Duration::from_millis(50));
     }
 }

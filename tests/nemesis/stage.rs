@@ -12,10 +12,10 @@ use futures::future::{join_all, select};
 use raftq::types::JobId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::args::{Args, STATE, Wanted};
-use crate::clients::{Caller, Load, stubborn};
+use crate::args::{Args, NetChoice, STATE};
+use crate::clients::{Caller, Load, pinned_reader};
 use crate::cluster::Cluster;
-use crate::finish::Looker;
+use crate::finish::Inspector;
 use crate::net::Net;
 use crate::netns::Netns;
 use crate::proxy::Proxies;
@@ -28,13 +28,13 @@ use crate::workers;
 const CALLERS: u64 = 8;
 
 /// Number of readers pinned to each node.
-const STUBBORN_EACH: usize = 2;
+const PINNED_READERS_PER_NODE: usize = 2;
 
 /// The client ids of pinned readers start above this value, which is above all other ids.
-const STUBBORN: u64 = 1_000_000;
+const PINNED_READER_IDS: u64 = 1_000_000;
 
 /// How often the tasks that use an address check that a node still has that address.
-const ATTEND_PAUSE: Duration = Duration::from_secs(1);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a cluster may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -42,9 +42,9 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// Creates the requested network, and prints which kind it is.
 pub fn network(args: &Args, missing: &mut Vec<String>) -> Result<Net, String> {
     let netns = match args.net {
-        Wanted::Proxy => None,
-        Wanted::Netns => Some(Netns::new(args.nodes)?),
-        Wanted::Auto => match Netns::new(args.nodes) {
+        NetChoice::Proxy => None,
+        NetChoice::Netns => Some(Netns::new(args.nodes)?),
+        NetChoice::Auto => match Netns::new(args.nodes) {
             Ok(netns) => Some(netns),
             Err(why) => {
                 let text = "network namespaces do not work here";
@@ -98,7 +98,7 @@ pub struct Stage {
     pub cluster: Arc<Cluster>,
     pub watch: Arc<Watch>,
     pub record: Arc<Record>,
-    pub looker: Looker,
+    pub inspector: Inspector,
     /// When the load started.
     pub began: Instant,
     load: Arc<Load>,
@@ -113,12 +113,12 @@ impl Stage {
     /// Starts the nodes, waits until they form a cluster, and starts the load.
     pub fn set(args: &Args, seed: u64, net: Net, out: &Path) -> Result<Self, String> {
         let cluster = Arc::new(Cluster::new(net, args, out));
-        let looker = Looker::new(&cluster).map_err(|error| error.to_string())?;
+        let inspector = Inspector::new(&cluster).map_err(|error| error.to_string())?;
         for node in cluster.ids() {
-            cluster.bend_clock(node, 0)?;
+            cluster.offset_clock(node, 0)?;
             cluster.start(node)?;
         }
-        if task::block_on(looker.whole(START_MAX)).is_none() {
+        if task::block_on(inspector.wait_connected(START_MAX)).is_none() {
             return Err(format!("the cluster was not whole within {START_MAX:?} of its start"));
         }
         let began = Instant::now();
@@ -137,7 +137,7 @@ impl Stage {
             cluster,
             watch,
             record,
-            looker,
+            inspector,
             began,
             load,
             working,
@@ -146,22 +146,22 @@ impl Stage {
             workers,
             effects,
         };
-        stage.cluster.ids().into_iter().for_each(|node| stage.attend(node));
+        stage.cluster.ids().into_iter().for_each(|node| stage.monitor(node));
         Ok(stage)
     }
 
     /// Watches a node and reads through it, for as long as the node keeps its current address.
-    pub fn attend(&mut self, node: usize) {
+    pub fn monitor(&mut self, node: usize) {
         let (addr, listen) = (self.cluster.net.addr(node), self.cluster.net.listen(node));
-        self.while_at(addr.clone(), Arc::clone(&self.watch).run(node, listen));
-        for _ in 0..STUBBORN_EACH {
-            let number = STUBBORN + self.readers.len() as u64;
-            let reader = stubborn(Arc::clone(&self.load), number, addr.clone());
-            self.readers.push(self.while_at(addr.clone(), reader));
+        self.spawn_while_address_exists(addr.clone(), Arc::clone(&self.watch).run(node, listen));
+        for _ in 0..PINNED_READERS_PER_NODE {
+            let number = PINNED_READER_IDS + self.readers.len() as u64;
+            let reader = pinned_reader(Arc::clone(&self.load), number, addr.clone());
+            self.readers.push(self.spawn_while_address_exists(addr.clone(), reader));
         }
     }
 
-    fn while_at(
+    fn spawn_while_address_exists(
         &self,
         addr: String,
         work: impl Future<Output = ()> + Send + 'static,
@@ -170,7 +170,7 @@ impl Stage {
         let cluster = Arc::downgrade(&self.cluster);
         let vacated = async move {
             while cluster.upgrade().is_some_and(|cluster| cluster.addrs().contains(&addr)) {
-                task::sleep(ATTEND_PAUSE).await;
+                task::sleep(ADDRESS_CHECK_INTERVAL).await;
             }
         };
         task::spawn(async move {
@@ -196,13 +196,13 @@ impl Stage {
         let tickets = self.record.tickets();
         let acknowledged: Vec<JobId> =
             tickets.iter().filter(|(_, ticket)| ticket.acknowledged).map(|(id, _)| *id).collect();
-        let open = task::block_on(self.looker.ended(&acknowledged));
+        let open = task::block_on(self.inspector.wait_finished(&acknowledged));
         findings.add("acknowledged jobs end after healing", acknowledged.len(), open);
         self.working.over.store(true, Ordering::SeqCst);
         let worker_faults = task::block_on(&mut self.workers);
         findings.add("workers end when they are asked to", 3, worker_faults);
         let nodes = self.cluster.ids().len();
-        match task::block_on(self.looker.digests()) {
+        match task::block_on(self.inspector.digests()) {
             Ok(index) => {
                 let amount = format!("{nodes} nodes at index {index}");
                 findings.add("all nodes have equal digests", amount, Vec::new());
@@ -210,7 +210,7 @@ impl Stage {
             Err(why) => findings.add("all nodes have equal digests", nodes, vec![why]),
         }
         self.watch.end();
-        let everything = self.looker.everything(&self.cluster, &self.record);
+        let everything = self.inspector.read_all_jobs(&self.cluster, &self.record);
         match task::block_on(everything) {
             Ok(finals) => {
                 history(findings, &self.record.lines(), &tickets, &finals);
@@ -222,7 +222,7 @@ impl Stage {
         let reigns = self.watch.reigns().len();
         let amount = format!("{reigns} terms with a leader");
         findings.add("one leader a term", amount, self.watch.faults());
-        let mut ended = self.cluster.ended_by_themselves();
+        let mut ended = self.cluster.unexpected_exits();
         ended.extend(self.panics());
         findings.add("no node ends by itself", nodes, ended);
     }
@@ -234,7 +234,7 @@ impl Stage {
             let line = log.lines().find(|line| line.contains("panicked at"))?;
             Some(format!("node {node}: {line}"))
         };
-        self.cluster.ids_ever().into_iter().filter_map(panicked).collect()
+        self.cluster.all_ids().into_iter().filter_map(panicked).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::faults::Bar;
 use crate::plan::Kind;
 use crate::record::{Class, Sample};
-use crate::watch::Reign;
+use crate::watch::LeaderPeriod;
 
 const WIDTH: f64 = 1400.0;
 const LEFT: f64 = 118.0;
@@ -39,7 +39,7 @@ pub struct Picture<'a> {
     pub end_ms: u64,
     pub bars: &'a [Bar],
     /// The leaders.
-    pub reigns: &'a [Reign],
+    pub reigns: &'a [LeaderPeriod],
     pub samples: &'a [Sample],
 }
 

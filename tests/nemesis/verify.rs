@@ -9,16 +9,16 @@ use raftq::sim::history::job_model::{JobModel, Op, Reported};
 use raftq::sim::history::{Record as Line, check_jobs};
 use raftq::types::JobId;
 
-use crate::record::Ticket;
+use crate::record::JobInfo;
 
 /// Maximum number of steps in the search for a linearization of one job's operations.
 const STEPS_MAX: u64 = 5_000_000;
 
 /// Maximum number of violations of one kind that are reported in full.
-const TOLD_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 
 /// The first client id of the final readers in the history. Each node has one such reader.
-pub const LOOKERS: u64 = 2_000;
+pub const FINAL_READERS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub struct Findings {
@@ -35,14 +35,14 @@ impl Findings {
             if count == 0 { "0 violations".into() } else { format!("**{count} violations**") };
         self.checks.push((check.into(), format!("{}: {verdict}", amount.to_string())));
         self.violations
-            .extend(wrong.into_iter().take(TOLD_MAX).map(|one| format!("{check}: {one}")));
-        if count > TOLD_MAX {
-            self.violations.push(format!("{check}: and {} more", count - TOLD_MAX));
+            .extend(wrong.into_iter().take(REPORTED_MAX).map(|one| format!("{check}: {one}")));
+        if count > REPORTED_MAX {
+            self.violations.push(format!("{check}: and {} more", count - REPORTED_MAX));
         }
     }
 
     /// Prints the findings.
-    pub fn tell(&self) {
+    pub fn print(&self) {
         for (check, amount) in &self.checks {
             println!("nemesis: {check}: {}", amount.replace("**", ""));
         }
@@ -54,7 +54,7 @@ impl Findings {
 pub fn history(
     findings: &mut Findings,
     lines: &[Line],
-    tickets: &BTreeMap<JobId, Ticket>,
+    tickets: &BTreeMap<JobId, JobInfo>,
     finals: &[BTreeMap<JobId, (Status, u64)>],
 ) {
     let acknowledged: Vec<&JobId> =
@@ -88,7 +88,7 @@ fn lost(acknowledged: &[&JobId], finals: &[BTreeMap<JobId, (Status, u64)>]) -> V
 }
 
 /// Checks that the operations on each job are linearizable.
-fn linear(findings: &mut Findings, lines: &[Line], tickets: &BTreeMap<JobId, Ticket>) {
+fn linear(findings: &mut Findings, lines: &[Line], tickets: &BTreeMap<JobId, JobInfo>) {
     let is_command = |id: &JobId| tickets.get(id).is_some_and(|ticket| ticket.is_command);
     let (commands, payloads): (Vec<Line>, Vec<Line>) =
         lines.iter().cloned().partition(|line| is_command(&line.job));
@@ -179,7 +179,7 @@ pub fn effects(
     findings: &mut Findings,
     file: &Path,
     last: Option<&BTreeMap<JobId, (Status, u64)>>,
-    tickets: &BTreeMap<JobId, Ticket>,
+    tickets: &BTreeMap<JobId, JobInfo>,
 ) {
     let text = fs::read_to_string(file).unwrap_or_default();
     let mut seen: BTreeMap<&str, &str> = BTreeMap::new();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     fn found(lines: &[Line], last: &[(JobId, Status, u64)]) -> Vec<String> {
-        let ticket = Ticket { acknowledged: true, is_command: false };
+        let ticket = JobInfo { acknowledged: true, is_command: false };
         let tickets = lines.iter().map(|line| (line.job, ticket)).collect();
         let shown = last.iter().map(|(job, status, fence)| (*job, (*status, *fence))).collect();
         let mut findings = Findings::default();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_red(lines: &[Line], last: &[(JobId, Status, u64)], check: &str) {
+    fn assert_violation(lines: &[Line], last: &[(JobId, Status, u64)], check: &str) {
         let violations = found(lines, last);
         assert!(violations.iter().any(|one| one.starts_with(check)), "{check}: {violations:?}");
     }
@@ -274,17 +274,17 @@ mod tests {
     #[test]
     fn lost_or_phantom_job_is_detected() {
         let lines = history_of([(JOB, submit())]);
-        assert_red(&lines, &[], "no acknowledged job is lost");
+        assert_violation(&lines, &[], "no acknowledged job is lost");
         let last = [(JOB, Status::Cancelled, 0), (OTHER, Status::Cancelled, 0)];
-        assert_red(&lines, &last, "no job is invented");
-        assert_red(&lines, &[(JOB, Status::Pending, 0)], "every job ends");
+        assert_violation(&lines, &last, "no job is invented");
+        assert_violation(&lines, &[(JOB, Status::Pending, 0)], "every job ends");
     }
 
     #[test]
     fn stale_read_is_detected() {
         let ops = [submit(), assigned(1, 7), report(7), look(Status::Running, 1, 7, 0)];
         let lines = history_of(ops.map(|op| (JOB, op)));
-        assert_red(&lines, &[(JOB, Status::Completed, 7)], "linearizable");
+        assert_violation(&lines, &[(JOB, Status::Completed, 7)], "linearizable");
     }
 
     #[test]
@@ -292,11 +292,11 @@ mod tests {
         let check = "no job takes two reports";
         let twice = [submit(), assigned(1, 7), report(7), assigned(2, 8), report(8)];
         let last = [(JOB, Status::Completed, 8)];
-        assert_red(&history_of(twice.map(|op| (JOB, op))), &last, check);
+        assert_violation(&history_of(twice.map(|op| (JOB, op))), &last, check);
         let stale = [submit(), assigned(1, 7), assigned(2, 8), report(7)];
         let lines = history_of(stale.map(|op| (JOB, op)));
-        assert_red(&lines, &last, check);
-        assert_red(&lines, &last, "linearizable");
+        assert_violation(&lines, &last, check);
+        assert_violation(&lines, &last, "linearizable");
     }
 
     #[test]
@@ -304,9 +304,9 @@ mod tests {
         let last = [(JOB, Status::Cancelled, 7), (OTHER, Status::Cancelled, 7)];
         let both = [(JOB, submit()), (OTHER, submit()), (JOB, assigned(1, 7))];
         let lines = history_of(both.into_iter().chain([(OTHER, assigned(1, 7))]));
-        assert_red(&lines, &last, "fences are unique");
+        assert_violation(&lines, &last, "fences are unique");
         let falls = [(JOB, submit()), (JOB, assigned(1, 7)), (OTHER, submit())];
         let lines = history_of(falls.into_iter().chain([(OTHER, assigned(1, 6))]));
-        assert_red(&lines, &last, "fences are unique");
+        assert_violation(&lines, &last, "fences are unique");
     }
 }

@@ -13,11 +13,11 @@ use raftq::wire::message::{ClusterStatus, Reply, Request};
 const PAUSE: Duration = Duration::from_millis(150);
 
 /// The timeout of one poll.
-const PATIENCE: Duration = Duration::from_millis(700);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A period in which a node was observed to be the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reign {
+pub struct LeaderPeriod {
     pub term: u64,
     pub node: usize,
     pub from_ms: u64,
@@ -30,7 +30,7 @@ pub struct Watch {
     began: Instant,
     over: AtomicBool,
     /// By term and node.
-    reigns: Mutex<BTreeMap<(u64, usize), Reign>>,
+    reigns: Mutex<BTreeMap<(u64, usize), LeaderPeriod>>,
 }
 
 impl Watch {
@@ -38,7 +38,7 @@ impl Watch {
         Self { began, over: AtomicBool::new(false), reigns: Mutex::default() }
     }
 
-    fn reigns_now(&self) -> MutexGuard<'_, BTreeMap<(u64, usize), Reign>> {
+    fn reigns_now(&self) -> MutexGuard<'_, BTreeMap<(u64, usize), LeaderPeriod>> {
         self.reigns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -57,7 +57,7 @@ impl Watch {
     }
 
     /// Returns all observed leaders, ordered by term.
-    pub fn reigns(&self) -> Vec<Reign> {
+    pub fn reigns(&self) -> Vec<LeaderPeriod> {
         self.reigns_now().values().copied().collect()
     }
 
@@ -79,25 +79,25 @@ impl Watch {
     /// Polls one node until `end` is called.
     pub async fn run(self: Arc<Self>, node: usize, addr: String) {
         let builder = Client::builder().seeds([addr.clone()]).name("nemesis-watch");
-        let Ok(client) = builder.connect_timeout(PATIENCE).build() else { return };
+        let Ok(client) = builder.connect_timeout(STATUS_TIMEOUT).build() else { return };
         while !self.over.load(Ordering::SeqCst) {
-            let options = CallOptions::timeout(PATIENCE).node(addr.as_str());
+            let options = CallOptions::timeout(STATUS_TIMEOUT).node(addr.as_str());
             let asked = client.call(Request::GetClusterStatus { local: true }, options).await;
             if let Ok(Reply::ClusterStatus(status)) = asked {
-                self.saw(node, &status);
+                self.record_status(node, &status);
             }
             task::sleep(PAUSE).await;
         }
         client.close().await;
     }
 
-    fn saw(&self, node: usize, status: &ClusterStatus) {
+    fn record_status(&self, node: usize, status: &ClusterStatus) {
         let own = status.nodes.iter().find(|one| one.id.0 == node as u64);
         if own.is_none_or(|own| own.role != "leader") {
             return;
         }
         let now_ms = self.now_ms();
-        let fresh = Reign { term: status.term.0, node, from_ms: now_ms, to_ms: now_ms };
+        let fresh = LeaderPeriod { term: status.term.0, node, from_ms: now_ms, to_ms: now_ms };
         self.reigns_now().entry((status.term.0, node)).or_insert(fresh).to_ms = now_ms;
     }
 }

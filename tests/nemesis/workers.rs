@@ -21,13 +21,13 @@ use crate::clients::{Load, QUEUE};
 use crate::record::{FAILED_ON_PURPOSE, result_of};
 
 /// The late worker's client id in the history.
-const LATE: u64 = 1_000;
+const LATE_WORKER_ID: u64 = 1_000;
 
 /// The client ids of the well-behaved workers.
-const GOOD: std::ops::RangeInclusive<u64> = 1_001..=1_002;
+const GOOD_WORKER_IDS: std::ops::RangeInclusive<u64> = 1_001..=1_002;
 
 /// How often workers check whether the load has stopped.
-const OVER_PAUSE: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The timeout of one request of the late worker, including retries.
 const CALL_MAX: Duration = Duration::from_secs(3);
@@ -39,17 +39,17 @@ const HEARTBEAT: Duration = Duration::from_millis(900);
 const SILENCE_MS: std::ops::Range<u64> = 2_000..6_000;
 
 /// Waits until the load has stopped and its remaining jobs have finished.
-async fn over(load: Arc<Load>) {
+async fn wait_for_load_end(load: Arc<Load>) {
     while !load.is_over() {
-        task::sleep(OVER_PAUSE).await;
+        task::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
 /// Runs a library worker until the load stops.
-pub async fn good(load: Arc<Load>, number: u64) -> Result<(), Error> {
+pub async fn run_good_worker(load: Arc<Load>, number: u64) -> Result<(), Error> {
     let name = format!("nemesis-{number}");
     let client = load.client(&name, &mut Rng::new())?;
-    let until = over(Arc::clone(&load));
+    let until = wait_for_load_end(Arc::clone(&load));
     let worker = Worker::new(&client).name(name).slots(6).queue(QUEUE, move |context, _payload| {
         let load = Arc::clone(&load);
         async move {
@@ -102,20 +102,20 @@ fn decide(fence: Fence) -> (Result<String, String>, Duration) {
     (outcome, Duration::from_millis(took_ms))
 }
 
-pub struct Late {
+pub struct LateWorker {
     load: Arc<Load>,
     client: Client,
     worker: WorkerId,
     queue: QueueName,
     incarnation: Incarnation,
     after: Fence,
-    beaten: Option<Instant>,
+    last_heartbeat: Option<Instant>,
     silent_until: Option<Instant>,
     rng: Rng,
     held: Vec<(Assignment, Instant)>,
 }
 
-impl Late {
+impl LateWorker {
     pub fn new(load: &Arc<Load>, seed: u64) -> Result<Self, String> {
         let mut rng = Rng::with_seed(seed);
         let said = |error: &dyn std::fmt::Display| error.to_string();
@@ -126,7 +126,7 @@ impl Late {
             queue: QueueName::new(QUEUE).map_err(|error| said(&error))?,
             incarnation: Incarnation(0),
             after: Fence(0),
-            beaten: None,
+            last_heartbeat: None,
             silent_until: None,
             rng,
             held: Vec::new(),
@@ -138,7 +138,7 @@ impl Late {
         while !self.load.is_over() {
             let now = Instant::now();
             if self.silent_until.is_some_and(|until| now < until) {
-                task::sleep(OVER_PAUSE).await;
+                task::sleep(STOP_POLL_INTERVAL).await;
                 continue;
             }
             if self.silent_until.take().is_some() {
@@ -151,7 +151,7 @@ impl Late {
             if self.incarnation == Incarnation(0) {
                 self.register().await;
             }
-            if self.beaten.is_none_or(|beaten| now >= beaten + HEARTBEAT) {
+            if self.last_heartbeat.is_none_or(|last_heartbeat| now >= last_heartbeat + HEARTBEAT) {
                 self.beat().await;
             }
             self.reserve().await;
@@ -187,12 +187,12 @@ impl Late {
             self.incarnation = incarnation;
             self.held.clear();
         } else {
-            task::sleep(OVER_PAUSE).await;
+            task::sleep(STOP_POLL_INTERVAL).await;
         }
     }
 
     async fn beat(&mut self) {
-        self.beaten = Some(Instant::now());
+        self.last_heartbeat = Some(Instant::now());
         let beat = Request::Heartbeat {
             worker: self.worker.clone(),
             incarnation: self.incarnation,
@@ -220,7 +220,13 @@ impl Late {
         };
         let Ok(Reply::Reserved(assignments)) = self.call(reserve).await else { return };
         for assignment in assignments {
-            assigned(&self.load, LATE, assignment.id, assignment.attempt, assignment.fence);
+            assigned(
+                &self.load,
+                LATE_WORKER_ID,
+                assignment.id,
+                assignment.attempt,
+                assignment.fence,
+            );
             self.after = self.after.max(assignment.fence);
             let takes = Duration::from_millis(self.rng.u64(5..400));
             self.held.push((assignment, Instant::now() + takes));
@@ -298,18 +304,18 @@ impl Late {
         };
         let op = Op::Report { fence: fence.0, completed, result, outcome };
         let return_us = outcome.map(|_| return_us);
-        record.operation(LATE, assignment.id, call_us, return_us, op);
+        record.operation(LATE_WORKER_ID, assignment.id, call_us, return_us, op);
         outcome.is_some()
     }
 }
 
 /// Runs all workers until the load stops.
 pub async fn all(load: Arc<Load>, seed: u64) -> Vec<String> {
-    let late = match Late::new(&load, seed) {
+    let late = match LateWorker::new(&load, seed) {
         Ok(late) => late,
         Err(why) => return vec![why],
     };
-    let good = GOOD.map(|number| good(Arc::clone(&load), number));
+    let good = GOOD_WORKER_IDS.map(|number| run_good_worker(Arc::clone(&load), number));
     let ended =
         futures::future::join(futures::future::join_all(good), late.run().map(|()| ())).await;
     ended.0.into_iter().filter_map(Result::err).map(|error| format!("a worker: {error}")).collect()

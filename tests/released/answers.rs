@@ -57,7 +57,7 @@ fn walk(value: &Value, path: &str, keys: &mut BTreeSet<String>) {
 }
 
 /// Adds what the command line prints with `--json`.
-fn of_command_line(cluster: &Cluster, keys: &mut BTreeSet<String>) {
+fn add_command_line_keys(cluster: &Cluster, keys: &mut BTreeSet<String>) {
     let [done, failed, after, callback] = &fill(cluster);
     let mut ask = |name: &str, args: &[&str]| {
         let output = cluster.raftq(&[&["--json"], args].concat());
@@ -98,7 +98,7 @@ fn of_command_line(cluster: &Cluster, keys: &mut BTreeSet<String>) {
 }
 
 /// Adds the keys of a node's text mode and monitoring responses.
-fn of_node(cluster: &Cluster, keys: &mut BTreeSet<String>) {
+fn add_node_keys(cluster: &Cluster, keys: &mut BTreeSet<String>) {
     for verb in ["status", "raft", "version", "leader", "ready"] {
         let answer = cluster.text(1, &format!("{verb}\n"));
         let words = answer.split_whitespace().filter_map(|word| word.split_once('='));
@@ -131,14 +131,14 @@ fn of_node(cluster: &Cluster, keys: &mut BTreeSet<String>) {
 pub(crate) fn keys() -> BTreeSet<String> {
     let cluster = Cluster::start("released answers", 1, &["--slots", "2"]);
     let mut keys = BTreeSet::new();
-    of_command_line(&cluster, &mut keys);
+    add_command_line_keys(&cluster, &mut keys);
     until("the node is ready", || cluster.text(1, "ready\n").contains("OK").then_some(()));
-    of_node(&cluster, &mut keys);
+    add_node_keys(&cluster, &mut keys);
     keys
 }
 
 #[test]
-fn every_key_of_43d448b_is_in_the_answers() {
+fn responses_keep_every_key_of_43d448b() {
     let (then, now) = (text("answers.txt"), keys());
     assert!(then.lines().count() > 300);
     let missing: Vec<&str> = then.lines().filter(|key| !now.contains(*key)).collect();

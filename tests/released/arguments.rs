@@ -77,7 +77,7 @@ fn read(text: &str) -> Grammar {
 }
 
 #[test]
-fn every_argument_of_43d448b_is_taken_and_no_other_is_needed() {
+fn arguments_of_43d448b_are_accepted_and_no_new_one_is_required() {
     let (then, now) = (read(&text("arguments.txt")), grammar());
     assert!(then.len() > 300, "{}", then.len());
     for (name, properties) in &then {
@@ -93,7 +93,7 @@ fn every_argument_of_43d448b_is_taken_and_no_other_is_needed() {
 }
 
 #[test]
-fn script_around_the_command_line_of_43d448b_runs() {
+fn shell_script_for_43d448b_still_runs() {
     let cluster = Cluster::start("released script", 1, &["--slots", "4"]);
     let dir = cluster.dir().join("its own");
     std::fs::create_dir(&dir).unwrap();

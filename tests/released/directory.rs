@@ -22,11 +22,11 @@ const LISTS: [(&str, &[&str], &str); 4] = [
 ];
 
 /// The fields of a cron that change when it fires.
-const OF_SLOTS: [&str; 6] =
+const CRON_VOLATILE_FIELDS: [&str; 6] =
     ["next_ms", "last_slot_ms", "last_job", "last_error", "fired", "skipped"];
 
 /// The fields of a queue that change when a cron submits a job to it.
-const OF_JOBS: [&str; 3] = ["pending", "running", "completed"];
+const QUEUE_VOLATILE_FIELDS: [&str; 3] = ["pending", "running", "completed"];
 
 /// The rows of a list, by their key.
 type Rows = BTreeMap<String, Value>;
@@ -126,14 +126,14 @@ impl World {
             for (id, mut row) in expected {
                 let mut found = found.remove(&id).unwrap_or_else(|| panic!("{name}: no {id}"));
                 let moved: &[&str] = match name {
-                    "crons" if fired.contains(id.as_str()) => &OF_SLOTS,
-                    "queues" if changed.contains(id.as_str()) => &OF_JOBS,
+                    "crons" if fired.contains(id.as_str()) => &CRON_VOLATILE_FIELDS,
+                    "queues" if changed.contains(id.as_str()) => &QUEUE_VOLATILE_FIELDS,
                     _ => &[],
                 };
                 for key in moved {
                     (row[*key], found[*key]) = (Value::Null, Value::Null);
                 }
-                assert!(holds(&found, &row), "{name}: {found}\nwas {row}");
+                assert!(is_superset(&found, &row), "{name}: {found}\nwas {row}");
             }
             found.retain(|_, row| row["queue"].as_str().is_none_or(|it| !changed.contains(it)));
             assert!(found.is_empty(), "{name}: {found:?} were not there");
@@ -150,11 +150,11 @@ impl World {
         let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
         assert!(found.keys().eq(tokens.keys()), "{found:?}");
         for (id, token) in &tokens {
-            assert!(holds(&found[id], token), "{}\nwas {token}", found[id]);
+            assert!(is_superset(&found[id], token), "{}\nwas {token}", found[id]);
         }
         for (id, job) in &jobs {
             let found = rows(&self.stdout(&["get", "--json", id]), "id");
-            assert!(holds(&found[id], job), "job {id} has changed");
+            assert!(is_superset(&found[id], job), "job {id} has changed");
         }
     }
 
@@ -231,14 +231,14 @@ fn rows(lines: &[u8], key: &str) -> Rows {
 }
 
 /// Returns whether a response contains everything in the recorded response. It may contain more.
-fn holds(found: &Value, then: &Value) -> bool {
+fn is_superset(found: &Value, then: &Value) -> bool {
     match (found, then) {
-        (Value::Object(found), Value::Object(then)) => {
-            then.iter().all(|(key, then)| found.get(key).is_some_and(|found| holds(found, then)))
-        }
+        (Value::Object(found), Value::Object(then)) => then
+            .iter()
+            .all(|(key, then)| found.get(key).is_some_and(|found| is_superset(found, then))),
         (Value::Array(found), Value::Array(then)) => {
             found.len() == then.len()
-                && found.iter().zip(then).all(|(found, then)| holds(found, then))
+                && found.iter().zip(then).all(|(found, then)| is_superset(found, then))
         }
         (found, then) => found == then,
     }
@@ -258,7 +258,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn directory_opens_whole_and_stays_so() {
+fn directory_of_43d448b_opens_intact_across_restarts() {
     let mut world = World::new("43d448b", "released directory");
     for _ in 0..2 {
         world.start();
@@ -342,7 +342,7 @@ fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
     let backup = world.dir.join("backup");
     let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
     let summary: Value = serde_json::from_slice(&summary).unwrap();
-    assert!(holds(&summary, expected), "{summary}");
+    assert!(is_superset(&summary, expected), "{summary}");
     world.restore();
     world.expect_at_most_once_jobs_to_fail();
     world.start();
@@ -352,32 +352,32 @@ fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
 }
 
 #[test]
-fn directory_is_healthy_to_the_doctor() {
+fn directory_of_43d448b_passes_doctor() {
     check_with_doctor("43d448b", (61, 81));
 }
 
 #[test]
-fn directory_of_04e96b8_is_healthy_to_the_doctor() {
+fn directory_of_04e96b8_passes_doctor() {
     check_with_doctor("04e96b8", (71, 92));
 }
 
 #[test]
-fn directory_of_8e84b4f_is_healthy_to_the_doctor() {
+fn directory_of_8e84b4f_passes_doctor() {
     check_with_doctor("8e84b4f", (87, 110));
 }
 
 #[test]
-fn directory_of_4c6ec0e_is_healthy_to_the_doctor() {
+fn directory_of_4c6ec0e_passes_doctor() {
     check_with_doctor("4c6ec0e", (93, 119));
 }
 
 #[test]
-fn directory_of_87a25dc_is_healthy_to_the_doctor() {
+fn directory_of_87a25dc_passes_doctor() {
     check_with_doctor("87a25dc", (111, 132));
 }
 
 #[test]
-fn directory_of_e30625d_is_healthy_to_the_doctor() {
+fn directory_of_e30625d_passes_doctor() {
     check_with_doctor("e30625d", (116, 136));
 }
 
@@ -394,7 +394,7 @@ fn check_with_doctor(release: &str, (first, last): (u64, u64)) {
 }
 
 #[test]
-fn answers_may_say_more_and_never_less() {
+fn response_comparison_allows_only_added_keys() {
     let then = serde_json::json!({"id": 1, "past": [{"attempt": 1}]});
     for (found, is_held) in [
         (serde_json::json!({"id": 1, "past": [{"attempt": 1, "new": 2}], "more": null}), true),
@@ -402,6 +402,6 @@ fn answers_may_say_more_and_never_less() {
         (serde_json::json!({"id": 1}), false),
         (serde_json::json!({"id": 2, "past": [{"attempt": 1}]}), false),
     ] {
-        assert_eq!(holds(&found, &then), is_held, "{found}");
+        assert_eq!(is_superset(&found, &then), is_held, "{found}");
     }
 }

@@ -25,7 +25,7 @@ fn without_sentences(frame: &Frame) -> String {
 }
 
 #[test]
-fn every_frame_is_read_as_it_was_and_written_alike() {
+fn released_frames_round_trip_unchanged() {
     let text = text("frames.txt");
     let samples = samples();
     let (mut kinds, mut known) = (Vec::new(), 0);

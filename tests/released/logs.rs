@@ -71,11 +71,11 @@ fn replay(restarts: bool) {
 }
 
 #[test]
-fn logs_come_to_the_same_states() {
+fn released_logs_replay_to_the_same_states() {
     replay(false);
 }
 
 #[test]
-fn logs_come_to_the_same_states_on_nodes_that_start_from_a_snapshot() {
+fn released_logs_replay_to_the_same_states_from_a_snapshot() {
     replay(true);
 }

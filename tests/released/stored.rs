@@ -41,7 +41,7 @@ fn disk_with(name: &str, bytes: &[u8]) -> Memory {
 }
 
 #[test]
-fn every_command_of_the_log_is_read_as_it_was_and_written_alike() {
+fn released_commands_round_trip_unchanged() {
     let stored = Stored::read();
     for (name, stamped) in commands() {
         let bytes = Bytes::copy_from_slice(stored.bytes(name));
@@ -61,7 +61,7 @@ fn items_of(bytes: &[u8]) -> Vec<Item> {
 }
 
 #[test]
-fn every_item_of_a_record_is_read_as_it_was_and_written_alike() {
+fn released_record_items_round_trip_unchanged() {
     let stored = Stored::read();
     let mut builder = RecordBuilder::default();
     let mut check = |name: &str, items: &[Item]| {
@@ -87,7 +87,7 @@ fn every_item_of_a_record_is_read_as_it_was_and_written_alike() {
 }
 
 #[test]
-fn identity_is_read_as_it_was_and_written_alike() {
+fn released_identity_round_trips_unchanged() {
     let stored = Stored::read();
     let salt = |name| u64::from_be_bytes(stored.bytes(name).try_into().unwrap());
     let dir = DirId(stored.bytes("identity-dir").try_into().unwrap());
@@ -112,7 +112,7 @@ fn identity_is_read_as_it_was_and_written_alike() {
 }
 
 #[test]
-fn snapshot_file_is_read_as_it_was_and_written_alike() {
+fn released_snapshot_file_round_trips_unchanged() {
     let stored = Stored::read();
     let (name, bytes) = stored.0.iter().find(|(name, _)| name.starts_with("snap-")).unwrap();
     let disk = disk_with(name, bytes);
@@ -148,7 +148,7 @@ pub(crate) fn restored<'a>(records: impl IntoIterator<Item = &'a Vec<u8>>) -> Ma
 }
 
 #[test]
-fn image_with_every_kind_of_record_is_restored_whole_and_written_alike() {
+fn released_image_round_trips_unchanged() {
     let records: Vec<Vec<u8>> = packed_text("image.txt.gz").lines().map(unhex).collect();
     let mut kinds: Vec<u8> = records.iter().map(|record| record[1]).collect();
     kinds.dedup();

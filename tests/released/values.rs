@@ -63,12 +63,12 @@ fn payload(number: u64, bytes: &'static [u8]) -> NewJob {
     }
 }
 
-fn asks(new: NewJob, options: Options) -> NewJob {
+fn with_options(new: NewJob, options: Options) -> NewJob {
     NewJob { options: Options::shared(options), ..new }
 }
 
 /// Jobs with one option each, and one job with nearly all options.
-fn asking() -> Vec<NewJob> {
+fn jobs_with_options() -> Vec<NewJob> {
     let none = Options::default;
     let key = || UniqueKey::new("invoice 4711").ok();
     [
@@ -110,7 +110,7 @@ fn asking() -> Vec<NewJob> {
     ]
     .into_iter()
     .zip(100..)
-    .map(|(options, number)| asks(command(number), options))
+    .map(|(options, number)| with_options(command(number), options))
     .collect()
 }
 
@@ -185,7 +185,7 @@ fn limits() -> Limits {
 }
 
 /// Commands about jobs.
-fn of_jobs() -> Vec<(&'static str, Command)> {
+fn job_commands() -> Vec<(&'static str, Command)> {
     let pair = |number, name, start| Pair {
         job: id(number),
         worker: worker(name),
@@ -200,9 +200,9 @@ fn of_jobs() -> Vec<(&'static str, Command)> {
     let both = || vec![command(1), payload(2, b"\0\xffx"), payload(3, b"")];
     vec![
         ("SubmitJob", Command::SubmitJob(both())),
-        ("SubmitJob-options", Command::SubmitJob(asking())),
+        ("SubmitJob-options", Command::SubmitJob(jobs_with_options())),
         ("SubmitJob-none", Command::SubmitJob(Vec::new())),
-        ("SubmitAtomic", Command::SubmitAtomic([both(), asking()].concat())),
+        ("SubmitAtomic", Command::SubmitAtomic([both(), jobs_with_options()].concat())),
         ("AssignJob", Command::AssignJob(vec![pair(1, "node-1", 81), pair(2, "w", u64::MAX >> 1)])),
         ("UpdateJobStatus", Command::UpdateJobStatus(report(1, completed()))),
         (
@@ -218,7 +218,7 @@ fn of_jobs() -> Vec<(&'static str, Command)> {
 }
 
 /// Commands about workers, queues and limits.
-fn of_others() -> Vec<(&'static str, Command)> {
+fn worker_and_queue_commands() -> Vec<(&'static str, Command)> {
     let registration = |serves, gave_up| Registration {
         worker: worker("mailer-7"),
         incarnation: Incarnation(9_007_199_254_740_993),
@@ -272,9 +272,9 @@ fn of_others() -> Vec<(&'static str, Command)> {
 }
 
 /// Commands about crons.
-fn of_crons() -> Vec<(&'static str, Command)> {
+fn cron_commands() -> Vec<(&'static str, Command)> {
     let retried = Options { retries: 3, ..Options::default() };
-    let of_command = cron("nightly", Missed::Once, asks(command(1), retried));
+    let of_command = cron("nightly", Missed::Once, with_options(command(1), retried));
     let of_payload = cron("hourly", Missed::All, payload(2, b"tick"));
     let name = || CronName::new("nightly").expect("a name");
     let change = |change, next: Option<u64>| Command::ChangeCron(name(), change, next.map(Millis));
@@ -293,7 +293,7 @@ fn of_crons() -> Vec<(&'static str, Command)> {
 
 /// Every command of the log.
 pub(crate) fn commands() -> Vec<(&'static str, Stamped)> {
-    let all = [of_jobs(), of_others(), of_crons()].into_iter().flatten();
+    let all = [job_commands(), worker_and_queue_commands(), cron_commands()].into_iter().flatten();
     all.map(|(name, command)| (name, Stamped { now: Millis(1_797_862_769_322), command })).collect()
 }
 

@@ -16,7 +16,7 @@ use super::ports::free_addr;
 use crate::support::binary::raftq_binary;
 
 /// How long a condition may take before a test says that it never came.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The log segment size of most tests. A new node zeroes and syncs two segments, and the default
 /// size is 16 MiB.
@@ -50,14 +50,14 @@ pub fn scratch(name: &str) -> PathBuf {
     dir
 }
 
-/// Polls until `done` gives something, or fails with `what` after [`PATIENCE`].
+/// Polls until `done` gives something, or fails with `what` after [`WAIT_TIMEOUT`].
 pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = done() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{what}: not within {WAIT_TIMEOUT:?}");
         // Most polls start a process, so a long wait polls less often.
         let pause_ms = (start.elapsed().as_millis() / 10).clamp(20, 100);
         std::thread::park_timeout(Duration::from_millis(pause_ms.try_into().unwrap()));
@@ -72,13 +72,13 @@ pub fn write_stdin(child: &mut Child, input: &[u8]) {
     }
 }
 
-/// Kills a child after [`PATIENCE`], unless the result is dropped first. After SIGTERM, a hung
+/// Kills a child after [`WAIT_TIMEOUT`], unless the result is dropped first. After SIGTERM, a hung
 /// command might exit with 0.
-fn kill_after_patience(child: &Child) -> Sender<()> {
+fn kill_after_timeout(child: &Child) -> Sender<()> {
     let (watchdog, dropped) = channel();
     let pid = Pid::from_child(child);
     std::thread::spawn(move || {
-        if dropped.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if dropped.recv_timeout(WAIT_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             kill_process(pid, Signal::KILL).ok();
         }
     });
@@ -102,12 +102,12 @@ impl Cluster {
     /// for their workers, unless the flags give them no slots. The nodes have small log
     /// segments, unless the flags determine their size.
     pub fn start(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::new(name, count, &with_small_segments(flags)).found(false)
+        Self::new(name, count, &with_small_segments(flags)).bootstrap(false)
     }
 
     /// Does the same with certificates: nodes and the command line encrypt what they say.
     pub fn start_encrypted(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::new(name, count, &with_small_segments(flags)).found(true)
+        Self::new(name, count, &with_small_segments(flags)).bootstrap(true)
     }
 
     /// Starts a cluster with only the given flags, so that its log segments and its allocator have
@@ -115,7 +115,7 @@ impl Cluster {
     pub fn start_exactly(name: &str, count: usize, flags: &[&str], is_encrypted: bool) -> Self {
         let mut cluster = Self::new(name, count, flags);
         cluster.has_default_allocator = true;
-        cluster.found(is_encrypted)
+        cluster.bootstrap(is_encrypted)
     }
 
     fn new(name: &str, count: usize, flags: &[&str]) -> Self {
@@ -125,9 +125,9 @@ impl Cluster {
     }
 
     /// Starts all nodes and waits until they are ready.
-    fn found(mut self, is_encrypted: bool) -> Self {
+    fn bootstrap(mut self, is_encrypted: bool) -> Self {
         if is_encrypted {
-            self.certify();
+            self.create_certificates();
         }
         for id in self.ids() {
             self.spawn(id);
@@ -140,7 +140,7 @@ impl Cluster {
                 self.text(id, "GET /readyz HTTP/1.1\r\n\r\n").contains(" 200 ").then_some(())
             });
         }
-        self.wait_whole();
+        self.wait_connected();
         if !self.flags.windows(2).any(|pair| pair == ["--slots", "0"]) {
             self.wait_workers();
         }
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Makes certificates for all nodes, which they have from their next start on.
-    pub fn certify(&self) {
+    pub fn create_certificates(&self) {
         let tls = self.tls();
         self.ok(&["cert", "init", "--all", "--peers", &self.peers(), &tls.display().to_string()]);
     }
@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Moves the others, one after the other, and kills this one.
-    pub fn lose_every_address(&mut self, leader: usize) {
+    pub fn move_peers_and_kill(&mut self, leader: usize) {
         self.ids().into_iter().filter(|id| *id != leader).for_each(|id| self.relocate(id));
         self.kill(leader);
     }
@@ -301,7 +301,7 @@ impl Cluster {
         // The other threads keep running until one thread is scheduled and takes the signal.
         let start = Instant::now();
         while signal == "STOP" && !has_stopped_thread(self.pid(id)) {
-            assert!(start.elapsed() < PATIENCE, "node {id} does not stop");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "node {id} does not stop");
             std::thread::park_timeout(Duration::from_millis(1));
         }
     }
@@ -317,11 +317,11 @@ impl Cluster {
     /// Sends SIGTERM and waits; returns the exit code.
     pub fn stop(&mut self, id: usize) -> Option<i32> {
         self.signal(id, "TERM");
-        self.wait_end(id)
+        self.wait_exit(id)
     }
 
     /// Waits for the end of a node that ends by itself; returns the exit code.
-    pub fn wait_end(&mut self, id: usize) -> Option<i32> {
+    pub fn wait_exit(&mut self, id: usize) -> Option<i32> {
         // The cluster keeps the child until it has exited, and so kills one that hangs.
         let child = self.nodes[id - 1].child.as_mut().expect("the node runs");
         let status = until("the node has exited", || child.try_wait().expect("a child"));
@@ -346,7 +346,7 @@ impl Cluster {
             .spawn()
             .expect("raftq starts");
         // A wait without an end would hide what it waits for.
-        let _watchdog = kill_after_patience(&child);
+        let _watchdog = kill_after_timeout(&child);
         write_stdin(&mut child, input);
         child.wait_with_output().expect("raftq ends")
     }
@@ -385,7 +385,7 @@ impl Cluster {
     }
 
     /// Waits until there is a leader that hears every node.
-    pub fn wait_whole(&self) {
+    pub fn wait_connected(&self) {
         let count = self.nodes.len();
         until("every node alive", || {
             // The leader counts a node that was just restarted as alive before it listens.
@@ -444,7 +444,7 @@ impl Cluster {
     pub fn text(&self, id: usize, lines: &str) -> String {
         let started = Instant::now();
         let mut stream = TcpStream::connect(self.addr(id)).expect("the node listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         stream.write_all(lines.as_bytes()).expect("the node reads");
         end_input_after_stall(&stream, started);
         let mut answer = String::new();

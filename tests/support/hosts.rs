@@ -124,7 +124,7 @@ impl Hosts {
     }
 
     /// Bootstraps a cluster with tickets, and gives the worker host a client certificate.
-    pub fn found(&mut self) {
+    pub fn bootstrap(&mut self) {
         self.run("queue-a", &format!("raftq cert init --peers {} tls", self.peers()));
         self.start(1);
         for id in [2, 3] {
@@ -139,7 +139,7 @@ impl Hosts {
              ssh worker-a raftq cert install-ca - < tls/ca.crt
              ssh worker-a raftq cert install-client - < worker-a.pem",
         );
-        self.wait_whole();
+        self.wait_connected();
     }
 
     /// Starts a node, and waits until it listens.
@@ -170,7 +170,7 @@ impl Hosts {
         self.nodes = [None, None, None];
     }
 
-    pub fn wait_whole(&self) {
+    pub fn wait_connected(&self) {
         self.run("queue-a", "raftq cluster status --wait --timeout 30s");
     }
 

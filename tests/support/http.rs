@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::harness::{PATIENCE, until};
+use super::harness::{WAIT_TIMEOUT, until};
 use super::repeat::is_single_try;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Answer {
 /// Sends these bytes to a node and reads to the end of the connection.
 pub fn send(addr: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
@@ -86,7 +86,7 @@ fn dechunk(mut rest: &[u8]) -> (Vec<u8>, &[u8]) {
 /// Sends a request and reads the response, even if the connection stays open.
 fn exchange(addr: &str, bytes: &[u8], is_head: bool) -> Answer {
     let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();
     loop {

@@ -1,11 +1,11 @@
 //! Deterministic mutations of known inputs.
 
 /// Boundary values for length and number fields.
-const ODD: [u64; 12] =
+const BOUNDARY_VALUES: [u64; 12] =
     [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0x7fff_ffff, 0xffff_ffff, 1 << 63, u64::MAX];
 
 /// MessagePack headers that are invalid or announce very large values.
-const HEADS: [&[u8]; 9] = [
+const BAD_HEADERS: [&[u8]; 9] = [
     b"\xc1",
     b"\xdd\xff\xff\xff\xff",
     b"\xdf\xff\xff\xff\xff",
@@ -51,14 +51,14 @@ impl<'a> Mutator<'a> {
             }
             4 => {
                 let width = [1, 2, 4, 8][self.rng.usize(..4)];
-                let odd = ODD[self.rng.usize(..ODD.len())];
+                let odd = BOUNDARY_VALUES[self.rng.usize(..BOUNDARY_VALUES.len())];
                 let (big, little) = (odd.to_be_bytes(), odd.to_le_bytes());
                 let number = if self.rng.bool() { &big[8 - width..] } else { &little[..width] };
                 let end = (at + width).min(bytes.len());
                 drop(bytes.splice(at..end, number.iter().copied()));
             }
             5 => {
-                let head = HEADS[self.rng.usize(..HEADS.len())];
+                let head = BAD_HEADERS[self.rng.usize(..BAD_HEADERS.len())];
                 let end = (at + self.rng.usize(..=head.len())).min(bytes.len());
                 drop(bytes.splice(at..end, head.iter().copied()));
             }

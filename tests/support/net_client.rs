@@ -41,7 +41,7 @@ pub fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     if bytes.first() != PREAMBLE.first() {
         end_input_after_stall(&stream, started);
     }
-    rest(&mut stream)
+    read_until_closed(&mut stream)
 }
 
 /// Closes the write half if this thread has stalled since `started`, a time before it connected.
@@ -53,7 +53,7 @@ pub fn end_input_after_stall(stream: &TcpStream, started: Instant) {
 }
 
 /// Reads until the connection is closed or reset.
-pub fn rest(stream: &mut TcpStream) -> Vec<u8> {
+pub fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut all = Vec::new();
     match stream.read_to_end(&mut all) {
         Ok(_) => {}
@@ -82,14 +82,14 @@ impl Client {
     /// Completes the handshake as a client.
     pub fn connect(addr: SocketAddr) -> Self {
         let mut client = Self::greeting(addr, &Hello::client("a test"));
-        assert!(matches!(client.greeted(), Greeting::Welcome(_)));
+        assert!(matches!(client.read_greeting(), Greeting::Welcome(_)));
         client
     }
 
     /// Completes the handshake as a peer.
     pub fn peer(addr: SocketAddr, from: u64, to: u64, role: Role) -> Self {
         let mut client = Self::greeting(addr, &peer_hello(from, to, role));
-        assert!(matches!(client.greeted(), Greeting::Welcome(_)));
+        assert!(matches!(client.read_greeting(), Greeting::Welcome(_)));
         client
     }
 
@@ -120,7 +120,7 @@ impl Client {
     }
 
     /// Reads the preamble and the response to the hello.
-    pub fn greeted(&mut self) -> Greeting {
+    pub fn read_greeting(&mut self) -> Greeting {
         let mut preamble = [0; PREAMBLE.len()];
         self.stream.read_exact(&mut preamble).unwrap();
         assert_eq!(preamble, PREAMBLE);
@@ -129,7 +129,7 @@ impl Client {
 
     /// Reads the rejection of the hello, and checks that the connection then closes.
     pub fn rejected(mut self) -> Reject {
-        let Greeting::Reject(reject) = self.greeted() else { panic!("it was welcome") };
+        let Greeting::Reject(reject) = self.read_greeting() else { panic!("it was welcome") };
         assert_eq!(self.frame(), None, "a rejection is the last word");
         reject
     }

@@ -114,8 +114,9 @@ impl Caller {
 
     pub fn probe(&self, addr: &str, probe: Probe) -> Outcome {
         let body = format!(r#"{{"queue":"{}","payload":"x"}}"#, self.name);
-        let http =
-            |line, body| self.http(addr, line, "", body).map(|(status, _)| of_status(status));
+        let http = |line, body| {
+            self.http(addr, line, "", body).map(|(status, _)| outcome_of_status(status))
+        };
         let outcome = match probe {
             Probe::FrameRead => {
                 let read = Box::new(Request::ListWorkers);
@@ -192,7 +193,7 @@ impl Caller {
         let token = self.token.as_deref().map(Secret::new);
         let mut connection = Connection::new(self.connect(addr)?);
         if let Err(code) = connection.greet(&Hello { token, ..Hello::client("a test") })? {
-            return Ok(of_code(code));
+            return Ok(outcome_of_code(code));
         }
         connection.send(&request.to_frame(1))?;
         connection.outcome()
@@ -253,7 +254,7 @@ impl Connection {
 
     /// Classifies the next response, and skips notifications.
     pub fn outcome(&mut self) -> io::Result<Outcome> {
-        Ok(self.error_code()?.map_or(Outcome::Allowed, of_code))
+        Ok(self.error_code()?.map_or(Outcome::Allowed, outcome_of_code))
     }
 
     /// Returns the next response's error code, or `None` for a success. Skips notifications.
@@ -271,7 +272,7 @@ impl Connection {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "any other code fails the test")]
-fn of_code(code: Code) -> Outcome {
+fn outcome_of_code(code: Code) -> Outcome {
     match code {
         Code::NotLeader => Outcome::Redirected,
         Code::Unauthenticated => Outcome::Unauthenticated,
@@ -283,7 +284,7 @@ fn of_code(code: Code) -> Outcome {
     }
 }
 
-fn of_status(status: u16) -> Outcome {
+fn outcome_of_status(status: u16) -> Outcome {
     match status {
         200 | 201 => Outcome::Allowed,
         401 => Outcome::Unauthenticated,

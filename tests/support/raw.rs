@@ -39,13 +39,13 @@ pub fn opening(hello: &Hello) -> Vec<u8> {
 }
 
 /// A connection after its handshake.
-pub struct Guest {
+pub struct RawConnection {
     pub stream: TcpStream,
     received: BytesMut,
     pub welcome: Welcome,
 }
 
-impl Guest {
+impl RawConnection {
     pub fn new(addr: &str, hello: &Hello) -> Self {
         let mut stream = dial(addr);
         stream.write_all(&opening(hello)).expect("the node reads");

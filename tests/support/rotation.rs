@@ -60,7 +60,7 @@ fn rotate_and_renew(hosts: &Hosts) {
             (hosts.try_run("queue-a", &ready).status.code() == Some(5)).then_some(())
         });
     }
-    hosts.wait_whole();
+    hosts.wait_connected();
     worker_follows_a_new_leader(hosts);
 
     let before = reloads(hosts);
@@ -74,7 +74,7 @@ fn rotate_and_renew(hosts: &Hosts) {
 }
 
 pub fn rotate_and_renew_under_load(mut hosts: Hosts) {
-    hosts.found();
+    hosts.bootstrap();
     let mut worker = hosts.spawn(WORKER_HOST, "raftq worker --queue load --slots 4 --exec true");
     hosts.run(WORKER_HOST, &format!("{SUBMIT} --wait --timeout 30s"));
     let (is_done, submitted) = (AtomicBool::new(false), AtomicUsize::new(0));

@@ -22,13 +22,13 @@ pub const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
 
 /// One connection, as the script sees it. Clones share the connection.
 #[derive(Clone)]
-pub struct Line {
+pub struct ScriptedConnection {
     stream: Arc<Mutex<TcpStream>>,
     /// The zero-based sequence number of this connection.
     pub number: usize,
 }
 
-impl Line {
+impl ScriptedConnection {
     pub fn reply(&self, corr: u32, reply: Reply) {
         self.write(&encoded(&reply.to_frame(corr)));
     }
@@ -44,7 +44,7 @@ impl Line {
 }
 
 /// A handler for the node's requests.
-pub type Script = Box<dyn FnMut(&Line, u32, Request) + Send>;
+pub type Script = Box<dyn FnMut(&ScriptedConnection, u32, Request) + Send>;
 
 /// A node that is bound to an address but is not serving yet.
 pub struct Node {
@@ -57,13 +57,13 @@ pub struct Node {
 
 /// What a serving node has received.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct Received {
     connections: Arc<AtomicUsize>,
     hellos: Arc<Mutex<Vec<Hello>>>,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
-impl Seen {
+impl Received {
     pub fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }
@@ -100,7 +100,10 @@ impl Node {
 
     /// Serves in the background. One script handles the requests of all connections in order of
     /// arrival. The node responds to pings automatically.
-    pub fn serve(self, script: impl FnMut(&Line, u32, Request) + Send + 'static) -> Seen {
+    pub fn serve(
+        self,
+        script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
+    ) -> Received {
         self.serve_pings(true, script)
     }
 
@@ -108,13 +111,13 @@ impl Node {
     pub fn serve_pings(
         self,
         pongs: bool,
-        script: impl FnMut(&Line, u32, Request) + Send + 'static,
-    ) -> Seen {
+        script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
+    ) -> Received {
         self.serve_first(usize::MAX, pongs, script)
     }
 
     /// Greets one connection and then sends nothing on any connection, as a frozen node does.
-    pub fn freeze_after_greeting(self) -> Seen {
+    pub fn freeze_after_greeting(self) -> Received {
         self.serve_first(1, false, |_, _, _| {})
     }
 
@@ -122,9 +125,9 @@ impl Node {
         self,
         greetings_max: usize,
         pongs: bool,
-        script: impl FnMut(&Line, u32, Request) + Send + 'static,
-    ) -> Seen {
-        let seen = Seen::default();
+        script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
+    ) -> Received {
+        let seen = Received::default();
         let script: Arc<Mutex<Script>> = Arc::new(Mutex::new(Box::new(script)));
         let told = seen.clone();
         thread::spawn(move || {
@@ -142,7 +145,7 @@ impl Node {
                 };
                 thread::spawn(move || {
                     let stream = stream.unwrap();
-                    attend(stream, number, &greeting, pongs, &told, &script)
+                    serve_connection(stream, number, &greeting, pongs, &told, &script)
                 });
             }
         });
@@ -150,12 +153,12 @@ impl Node {
     }
 }
 
-fn attend(
+fn serve_connection(
     mut stream: TcpStream,
     number: usize,
     greeting: &Frame,
     pongs: bool,
-    told: &Seen,
+    told: &Received,
     script: &Mutex<Script>,
 ) -> Option<()> {
     stream.set_nodelay(true).ok()?;
@@ -167,7 +170,8 @@ fn attend(
     told.hellos.lock().unwrap().push(hello);
     stream.write_all(&PREAMBLE).ok()?;
     stream.write_all(&encoded(greeting)).ok()?;
-    let line = Line { stream: Arc::new(Mutex::new(stream.try_clone().ok()?)), number };
+    let line =
+        ScriptedConnection { stream: Arc::new(Mutex::new(stream.try_clone().ok()?)), number };
     loop {
         let frame = frame(&mut stream, &mut received)?;
         match Request::from_frame(&frame).unwrap() {
@@ -206,7 +210,7 @@ pub fn hint(addr: &str, term: u64) -> LeaderHint {
 }
 
 /// Accepts every submit.
-pub fn take(line: &Line, corr: u32, request: Request) {
+pub fn accept_submits(line: &ScriptedConnection, corr: u32, request: Request) {
     match request {
         Request::SubmitJob(job) => {
             line.reply(
@@ -224,12 +228,12 @@ pub fn take(line: &Line, corr: u32, request: Request) {
 }
 
 /// Returns an address on which nothing listens.
-pub fn nobody() -> String {
+pub fn closed_addr() -> String {
     super::ports::free_addr()
 }
 
 /// Returns a listener that lets callers connect but never responds, and its address.
-pub fn silent() -> (TcpListener, SocketAddr) {
+pub fn silent_listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     (listener, addr)

@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::harness::{PATIENCE, scratch, until};
+use super::harness::{WAIT_TIMEOUT, scratch, until};
 use crate::support::binary::raftq_binary;
 
 /// A minimal valid config file.
@@ -64,7 +64,7 @@ impl Manager {
         let name = format!("raftq-manager-{}", fastrand::u64(..));
         let socket =
             UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         Self { socket, name: format!("@{name}") }
     }
 
@@ -78,13 +78,13 @@ impl Manager {
         String::from_utf8_lossy(&bytes[..count]).into_owned()
     }
 
-    pub fn hears(&self, start: &str) -> String {
+    pub fn wait_for_message(&self, start: &str) -> String {
         until(start, || Some(self.next()).filter(|message| message.starts_with(start)))
     }
 }
 
 /// Asserts the exit code. Returns stdout if the code is 0, and stderr otherwise.
-pub fn ends(code: i32, command: &mut Command) -> String {
+pub fn assert_exit(code: i32, command: &mut Command) -> String {
     let done = command.output().unwrap();
     assert_eq!(done.status.code(), Some(code), "{command:?}: {done:?}");
     String::from_utf8(if code == 0 { done.stdout } else { done.stderr }).unwrap()
@@ -120,7 +120,7 @@ impl Logged {
         kill_process(Pid::from_child(&self.process.0), signal).unwrap();
     }
 
-    pub fn wait_end(&mut self) -> ExitStatus {
+    pub fn wait_exit(&mut self) -> ExitStatus {
         until("the exit", || self.process.0.try_wait().unwrap())
     }
 }

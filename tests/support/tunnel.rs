@@ -25,13 +25,13 @@ pub fn to(node: SocketAddr, connector: Connector) -> SocketAddr {
     let listener = async_std::net::TcpListener::from(listener);
     task::spawn(async move {
         while let Ok((caller, _)) = listener.accept().await {
-            task::spawn(carry(caller, node, connector.clone()));
+            task::spawn(forward_connection(caller, node, connector.clone()));
         }
     });
     begins
 }
 
-async fn carry(caller: TcpStream, node: SocketAddr, connector: Connector) {
+async fn forward_connection(caller: TcpStream, node: SocketAddr, connector: Connector) {
     let socket = TcpStream::connect(node).await;
     let opened = match socket {
         Ok(socket) => {

@@ -16,7 +16,7 @@ pub const STALL: Duration = Duration::from_millis(50);
 /// The pause between two probes of the disk or the run queue.
 const WINDOW: Duration = Duration::from_millis(100);
 
-const NAP: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Measures how long the host delays a timer, a disk sync and the runnable threads of the nodes.
 /// Each probe adds up its own stalls.
@@ -30,7 +30,8 @@ impl Watchdog {
     /// Starts watching a test that has no cluster.
     pub fn of_timer() -> Self {
         let mut watchdog = Self { alive: Arc::default(), probes: Vec::new() };
-        watchdog.probe("a timer", || sleep(NAP).elapsed().saturating_sub(NAP));
+        watchdog
+            .probe("a timer", || sleep(PROBE_INTERVAL).elapsed().saturating_sub(PROBE_INTERVAL));
         watchdog
     }
 

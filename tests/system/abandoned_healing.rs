@@ -13,13 +13,13 @@ fn damaged_majority_stops_and_keeps_its_data() {
     let mut cluster = small("majority damage", 3);
     let mut rng = fastrand::Rng::with_seed(3);
     fill(&cluster, 1500);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let whole = cluster.leader();
     let damaged = others(&cluster, whole);
     cluster.ids().into_iter().for_each(|id| kill_with_snapshot(&mut cluster, id));
     let mut before = BTreeMap::new();
     for id in &damaged {
-        Damage::FlipLog.strike(&cluster.data(*id), &mut rng);
+        Damage::FlipLog.inflict(&cluster.data(*id), &mut rng);
         before.insert(*id, contents(&cluster.data(*id)));
     }
     let begun = Instant::now();
@@ -34,7 +34,7 @@ fn damaged_majority_stops_and_keeps_its_data() {
     }
     assert!(begun.elapsed() > Duration::from_secs(50), "no patience");
     for id in &damaged {
-        assert_eq!(cluster.wait_end(*id), Some(1));
+        assert_eq!(cluster.wait_exit(*id), Some(1));
         let log = cluster.log(*id);
         for word in ["1 of the 2 other nodes are reachable", "2 are needed", "majority", "damaged-"]
         {

@@ -38,7 +38,7 @@ fn cargo_uses_the_runner() {
 }
 
 #[test]
-fn tests_keep_only_their_own_variables() {
+fn runner_removes_product_variables_from_the_environment() {
     // These are in `src/`, but only tests and seeded bugs read them.
     let is_for_tests = |name: &&str| {
         ["RAFTQ_TEST_", "RAFTQ_ENTRY_", "RAFTQ_BUG"].iter().any(|it| name.starts_with(it))
@@ -62,7 +62,7 @@ fn tests_keep_only_their_own_variables() {
 }
 
 #[test]
-fn tests_find_no_cluster_and_no_token() {
+fn runner_hides_the_local_cluster_and_token() {
     let folder = Folder::new("isolation");
     let node = TcpListener::bind("127.0.0.1:0").unwrap();
     node.set_nonblocking(true).unwrap();

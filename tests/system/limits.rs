@@ -459,7 +459,7 @@ fn command_sees_128_variables_and_every_client_can_read_its_job() {
     let id = id.parse().unwrap();
     for (agent, count) in [("raftq cli/0.1.0", 64), ("raftq client/0.1.0", 64), ("mine/1", 128)] {
         let mut client = Client::greeting(cluster.addr(1).parse().unwrap(), &Hello::client(agent));
-        client.greeted();
+        client.read_greeting();
         let list = Request::ListJobs(Box::new(Filter { limit: 1, ..Filter::default() }));
         for request in
             [Request::GetJob { id }, Request::WaitJobs { ids: vec![id], wait_ms: 0 }, list]
@@ -489,7 +489,7 @@ fn released_command_line_gets_every_awaited_job_and_omitted_output_is_marked() {
     let (large, small) = (submit(1 << 20, 4), submit(16_384, 100));
     let wait = |agent: &str, ids: Vec<JobId>| {
         let mut client = Client::greeting(cluster.addr(1).parse().unwrap(), &Hello::client(agent));
-        client.greeted();
+        client.read_greeting();
         let reply = ask(&mut client, &Request::WaitJobs { ids, wait_ms: 0 });
         let Reply::Waited(jobs) = reply else { panic!("{reply:?}") };
         jobs

@@ -16,10 +16,10 @@ fn only_a_long_enough_stall_excuses_a_failure() {
 }
 
 #[test]
-fn single_try_forbids_a_repeat() {
+fn single_try_mode_disables_repeats() {
     if !is_single_try() {
         let mut child = Command::new(env::current_exe().unwrap());
-        child.args(["--exact", "repeats::single_try_forbids_a_repeat"]).env(SINGLE_TRY, "1");
+        child.args(["--exact", "repeats::single_try_mode_disables_repeats"]).env(SINGLE_TRY, "1");
         let report = String::from_utf8(child.output().unwrap().stdout).unwrap();
         return assert!(report.contains("ok. 1 passed"), "{report}");
     }

@@ -27,9 +27,9 @@ const NODE: NodeId = NodeId(1);
 
 /// An in-memory disk that uses shuttle's threads.
 #[derive(Clone, Debug)]
-struct Explored(Memory);
+struct ShuttleDisk(Memory);
 
-impl Disk for Explored {
+impl Disk for ShuttleDisk {
     type File = <Memory as Disk>::File;
 
     fn create(&self, name: &str) -> io::Result<Self::File> {
@@ -71,20 +71,20 @@ impl Disk for Explored {
 
 /// The events received from the disk.
 #[derive(Default)]
-struct Heard {
+struct DiskEvents {
     persisted: u64,
     reads: BTreeMap<u64, u32>,
     snapshots: u32,
     failed: Option<String>,
 }
 
-impl Heard {
-    fn hear(&mut self, event: Event) {
+impl DiskEvents {
+    fn record(&mut self, event: Event) {
         match event {
             Event::Persisted { seq, .. } => {
                 // Threads fail independently, so a batch can still become durable after a read or
                 // snapshot fails.
-                let by_log = self.failed.as_ref().filter(|what| is_of_log(what));
+                let by_log = self.failed.as_ref().filter(|what| is_log_failure(what));
                 assert_eq!(by_log, None, "the log's failure was not its last word");
                 assert_eq!(seq, self.persisted + 1, "a batch out of turn");
                 self.persisted = seq;
@@ -93,20 +93,20 @@ impl Heard {
             Event::Released { .. } => {}
             Event::SnapshotWritten { .. } => self.snapshots += 1,
             // Prefer the log's failure, because no batch may complete after it.
-            Event::Failed { what } if is_of_log(&what) => self.failed = Some(what),
+            Event::Failed { what } if is_log_failure(&what) => self.failed = Some(what),
             Event::Failed { what } => self.failed = self.failed.take().or(Some(what)),
         }
     }
 }
 
 /// Whether the failure comes from the log thread or from its handle.
-fn is_of_log(what: &str) -> bool {
+fn is_log_failure(what: &str) -> bool {
     ["the log", "old log files"].iter().any(|subject| what.starts_with(subject))
 }
 
 /// Uses tiny segments, so that a separate thread creates a new one every batch or two.
-fn open(disk: &Memory, is_new: bool) -> (Storage<Explored>, Receiver<Event>, Index) {
-    let disk = Explored(disk.clone());
+fn open(disk: &Memory, is_new: bool) -> (Storage<ShuttleDisk>, Receiver<Event>, Index) {
+    let disk = ShuttleDisk(disk.clone());
     let identity = if is_new { identity::make(&disk, NODE) } else { identity::load(&disk) };
     let options = Options { segment_bytes: 2048, log_keep_bytes: 0 };
     let (out, events) = bounded(EVENTS_MAX);
@@ -135,10 +135,10 @@ fn meta(index: u64) -> SnapshotMeta {
 
 /// Acts as the Raft thread: submits batches, reads and a snapshot until a failure occurs or
 /// `batches` are submitted. Returns the read tokens.
-fn play(
-    storage: &Storage<Explored>,
+fn act_as_raft_thread(
+    storage: &Storage<ShuttleDisk>,
     events: &Receiver<Event>,
-    heard: &mut Heard,
+    heard: &mut DiskEvents,
     batches: u64,
 ) -> u64 {
     let mut tokens = 0;
@@ -160,7 +160,7 @@ fn play(
             storage.release(Index(2));
         }
         while heard.persisted < seq {
-            heard.hear(events.recv().unwrap());
+            heard.record(events.recv().unwrap());
             if heard.failed.is_some() {
                 return tokens;
             }
@@ -172,7 +172,9 @@ fn play(
 /// Lets the disk thread submit the next batch inline or, at random, leave it to the Raft thread.
 /// Returns the batches handled inline, and a channel that holds the idle storage handle. The caller
 /// must remove that handle at the end, because a thread that owns a handle never exits.
-fn handle_inline(storage: &Storage<Explored>) -> (Receiver<u64>, Receiver<Storage<Explored>>) {
+fn handle_inline(
+    storage: &Storage<ShuttleDisk>,
+) -> (Receiver<u64>, Receiver<Storage<ShuttleDisk>>) {
     let (told, handled) = bounded(usize::try_from(BATCHES).unwrap());
     let (leave, free) = bounded(1);
     leave.try_send(storage.clone()).unwrap();
@@ -219,7 +221,7 @@ fn inline_disk_reports_each_batch_once_in_any_interleaving() {
 }
 
 #[test]
-fn every_order_of_a_failing_disk_lets_only_what_is_durable_be_handled() {
+fn failing_disk_reports_only_durable_writes_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
@@ -257,11 +259,11 @@ fn disk_responds_once_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
-        let mut heard = Heard::default();
-        let tokens = play(&storage, &events, &mut heard, BATCHES);
+        let mut heard = DiskEvents::default();
+        let tokens = act_as_raft_thread(&storage, &events, &mut heard, BATCHES);
         drop(storage);
         // The iterator ends only when every thread has exited.
-        events.iter().for_each(|event| heard.hear(event));
+        events.iter().for_each(|event| heard.record(event));
         assert_eq!(heard.failed, None);
         assert_eq!(heard.persisted, BATCHES);
         assert_eq!(heard.snapshots, 1);
@@ -270,13 +272,13 @@ fn disk_responds_once_in_any_interleaving() {
 }
 
 #[test]
-fn every_order_of_a_stop_lets_all_threads_end() {
+fn shutdown_stops_all_threads_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
-        let mut heard = Heard::default();
+        let mut heard = DiskEvents::default();
         let batches = thread_rng().gen_range(0..=BATCHES);
-        play(&storage, &events, &mut heard, batches);
+        act_as_raft_thread(&storage, &events, &mut heard, batches);
         // Shut down in random order with one request of each kind in flight. Shuttle detects
         // deadlocks.
         storage.persist(batch(batches + 1));
@@ -298,10 +300,10 @@ fn failing_disk_keeps_acknowledged_writes_in_any_interleaving() {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
         disk.fail_at(disk.calls() + thread_rng().gen_range(1..20), Fault::Io);
-        let mut heard = Heard::default();
-        play(&storage, &events, &mut heard, BATCHES);
+        let mut heard = DiskEvents::default();
+        act_as_raft_thread(&storage, &events, &mut heard, BATCHES);
         drop(storage);
-        events.iter().for_each(|event| heard.hear(event));
+        events.iter().for_each(|event| heard.record(event));
         assert!(heard.failed.is_some() || heard.persisted == BATCHES, "silence");
         // Everything that was acknowledged is durable.
         let (storage, events, last_index) = open(&disk.after_power_cut(), false);

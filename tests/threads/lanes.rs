@@ -8,7 +8,7 @@ use shuttle::rand::{Rng, thread_rng};
 use shuttle::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// Maximum number of polls before a timed wait expires.
-const LOOKS_MAX: u32 = 3;
+const POLLS_MAX: u32 = 3;
 
 struct Inner<T> {
     queue: VecDeque<T>,
@@ -126,7 +126,7 @@ impl<T> Receiver<T> {
 
     /// There is no clock, so the timeout expires at random.
     pub(crate) fn recv_timeout(&self, _limit: std::time::Duration) -> Result<T, RecvTimeoutError> {
-        for _ in 0..thread_rng().gen_range(1..=LOOKS_MAX) {
+        for _ in 0..thread_rng().gen_range(1..=POLLS_MAX) {
             match self.try_recv() {
                 Ok(value) => return Ok(value),
                 Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),

@@ -12,14 +12,14 @@ use crate::lanes::channel;
 use crate::{Receiver, bounded};
 
 /// Requests per session.
-const ASKS: u32 = 4;
+const REQUESTS: u32 = 4;
 
 /// Runs a session and checks that each request has one outcome. Returns the number of responses.
 fn session(inbox: &Inbox) -> usize {
-    let (answers, answered) = bounded(ASKS as usize);
+    let (answers, answered) = bounded(REQUESTS as usize);
     let reply_to = channel::Sender(answers);
     let mut open = std::collections::BTreeSet::new();
-    for corr in 0..ASKS {
+    for corr in 0..REQUESTS {
         let reply = ReplyTo::by(reply_to.clone(), corr);
         let ask = match corr % 2 {
             0 => Ask::Submits { jobs: Vec::new(), arrived: Ticks(u64::from(corr)) },
@@ -38,11 +38,14 @@ fn session(inbox: &Inbox) -> usize {
         }
     }
     drop(reply_to);
-    hear(&answered, &mut open)
+    receive_all(&answered, &mut open)
 }
 
 /// Receives responses until all senders are dropped, and returns their number.
-fn hear(answered: &Receiver<(u32, Answer)>, open: &mut std::collections::BTreeSet<u32>) -> usize {
+fn receive_all(
+    answered: &Receiver<(u32, Answer)>,
+    open: &mut std::collections::BTreeSet<u32>,
+) -> usize {
     let heard = answered.iter().map(|(corr, _)| {
         assert!(open.remove(&corr), "answered twice, or never asked: {corr}");
     });
@@ -99,17 +102,17 @@ fn batched_writes_wake_the_raft_thread_once_64_are_queued() {
 /// The Raft thread changes its wakeup condition while submits arrive, and checks their channel only
 /// when woken. No submit may be missed.
 #[test]
-fn every_order_of_submits_and_calls_leaves_none_behind() {
+fn no_submit_misses_its_wakeup_in_any_interleaving() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();
             let submits = thread::spawn(move || {
-                for _ in 0..ASKS {
+                for _ in 0..REQUESTS {
                     inbox.ask(Ask::Submits { jobs: Vec::new(), arrived: Ticks(0) }).unwrap();
                 }
             });
             let mut taken = 0;
-            while taken < ASKS as usize {
+            while taken < REQUESTS as usize {
                 // While submits are being batched, some other event eventually wakes the thread.
                 outlets.call_for(Calls::Many);
                 while outlets.rung.is_empty() && thread_rng().gen_bool(0.5) {
@@ -126,7 +129,7 @@ fn every_order_of_submits_and_calls_leaves_none_behind() {
 }
 
 #[test]
-fn a_full_lane_refuses_at_once_and_the_other_lanes_take() {
+fn full_lane_rejects_immediately_without_blocking_other_lanes() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();

@@ -15,11 +15,11 @@ use crate::support::probe::{Caller, Connection, wait_listening};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
-            a_peer_link_of_another_user_ends_when_tokens_become_required,
+            peer_link_of_another_user_closes_when_tokens_become_required,
             an_empty_node_accepts_no_other_user_as_a_peer,
         }
         [ROOT, NET_NAMESPACE, CURL, SETPRIV] => {
-            a_uid_counts_on_loopback_and_not_on_the_hosts_own_address,
+            uid_is_trusted_only_on_loopback,
         }
     }
 }
@@ -39,7 +39,7 @@ fn hello_of_node_2(cluster: &Cluster, dir: DirId) -> Hello {
     Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("a test") }
 }
 
-fn a_peer_link_of_another_user_ends_when_tokens_become_required() {
+fn peer_link_of_another_user_closes_when_tokens_become_required() {
     let cluster = Cluster::start("open peer", 1, &["--slots", "0"]);
     cluster.ok(&["auth", "off"]);
     let id = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
@@ -68,7 +68,7 @@ fn an_empty_node_accepts_no_other_user_as_a_peer() {
 }
 
 /// Runs in a network namespace of its own, in which the host has the address 192.0.2.1.
-fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
+fn uid_is_trusted_only_on_loopback() {
     let script = r#"
         set -eu
         ip link set lo up && ip address add 192.0.2.1/32 dev lo

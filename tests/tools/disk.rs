@@ -13,7 +13,7 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [MOUNT_NAMESPACE] => {
             file_system_without_a_size_is_not_full,
-            lack_of_inodes_is_reported_and_ends,
+            inode_exhaustion_is_reported_and_recoverable,
             doctor_counts_jobs_that_are_only_in_the_log,
         }
     }
@@ -37,7 +37,7 @@ impl OnTmpfs {
         command.stderr(fs::File::create(cluster.dir().join("node1.log")).unwrap());
         let process = Process(command.spawn().unwrap());
         wait_listening(&cluster, 1);
-        cluster.wait_whole();
+        cluster.wait_connected();
         cluster.wait_workers();
         Self { process, cluster }
     }
@@ -74,7 +74,7 @@ fn file_system_without_a_size_is_not_full() {
     assert!(report.contains("HEALTHY") && !report.contains("not a node's file"), "{report}");
 }
 
-fn lack_of_inodes_is_reported_and_ends() {
+fn inode_exhaustion_is_reported_and_recoverable() {
     let node = OnTmpfs::start("no inodes", "size=2g,nr_inodes=100");
     let id = node.cluster.ok(&["submit", "--", "true"]);
     node.cluster.ok(&["wait", id.trim()]);

@@ -23,8 +23,8 @@ pub(crate) fn tests() -> Vec<Test> {
             worker_in_node_js_stops_a_job_whose_lease_expires,
         }
         [CURL, JQ] => {
-            opening_script_completes_a_job,
-            worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead,
+            introductory_script_completes_a_job,
+            worker_in_a_shell_skips_a_dead_first_node,
             worker_in_a_shell_reports_results_faithfully,
             worker_in_a_shell_gets_a_binary_payload,
             worker_in_a_shell_kills_a_command_that_ignores_its_timeout,
@@ -187,7 +187,7 @@ fn wait_for_completed(cluster: &Cluster, goal: u64) {
 }
 
 /// Drains a worker, and checks that it exits successfully.
-fn leaves(cluster: &Cluster, worker: &mut Running, name: &str) {
+fn assert_drains(cluster: &Cluster, worker: &mut Running, name: &str) {
     cluster.ok(&["worker", "drain", name]);
     let status = until("it ends", || worker.0.try_wait().unwrap());
     assert!(status.success(), "{status}");
@@ -207,10 +207,10 @@ fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     // On a busy machine the worker can lose its lease, which costs the one job that it holds.
     let repeated = jobs.iter().filter(|job| job["attempt"] != 1).count();
     assert!(repeated <= 3, "{repeated} jobs ran again");
-    leaves(&cluster, &mut worker, "mailer");
+    assert_drains(&cluster, &mut worker, "mailer");
 }
 
-fn opening_script_completes_a_job() {
+fn introductory_script_completes_a_job() {
     let cluster = Cluster::start("web script", 1, &["--slots", "0"]);
     let script = code("This script runs one job:").replace("127.0.0.1:7101", cluster.addr(1));
     let done = Command::new("sh").args(["-ec", &script]).output().unwrap();
@@ -219,7 +219,7 @@ fn opening_script_completes_a_job() {
     assert!(jobs.len() == 1 && jobs[0]["output"] == "sent", "{jobs:?} after {done:?}");
 }
 
-fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {
+fn worker_in_a_shell_skips_a_dead_first_node() {
     let mut cluster = Cluster::start("web shell", 3, &["--slots", "0"]);
     cluster.kill(1);
     submit(&cluster, 3);
@@ -230,7 +230,7 @@ fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {
     });
     let done: BTreeSet<&str> = jobs.iter().map(|job| job["output"].as_str().unwrap()).collect();
     assert_eq!(done, BTreeSet::from(["JOB 0", "JOB 1", "JOB 2"]));
-    leaves(&cluster, &mut worker, "sheller");
+    assert_drains(&cluster, &mut worker, "sheller");
 }
 
 /// Returns the result that an example, as it is written, gives for a payload that is not UTF-8.

@@ -12,7 +12,7 @@ use crate::needs::{FUSE, Test, tests};
 use crate::support::binary::raftq_binary;
 use crate::support::harness::until;
 use crate::support::ports::free_addr;
-use crate::support::service::{Folder, Logged, Running, ends};
+use crate::support::service::{Folder, Logged, Running, assert_exit};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -91,10 +91,13 @@ fn node_serves_and_stops(flag: &str) {
     let mut node = host.start(&host.node(&format!("--data data {flag} hung/x")));
     node.wait_for("listens on");
     // Output goes to a file once it is 0.1 s old.
-    ends(0, &mut host.raftq("submit --wait --timeout 60s --chdir / -- sh -c 'echo; sleep 0.5'"));
+    assert_exit(
+        0,
+        &mut host.raftq("submit --wait --timeout 60s --chdir / -- sh -c 'echo; sleep 0.5'"),
+    );
     node.wait_for("hung/x");
     node.signal(Signal::TERM);
-    assert_eq!(node.wait_end().code(), Some(0), "{}", node.text());
+    assert_eq!(node.wait_exit().code(), Some(0), "{}", node.text());
 }
 
 fn waits_until_stopped(is_node: bool, flags: &str, name: &str) {
@@ -103,7 +106,7 @@ fn waits_until_stopped(is_node: bool, flags: &str, name: &str) {
     let mut process = host.start(&line);
     process.wait_for(&format!("waiting for {name} hung/x"));
     process.signal(Signal::TERM);
-    assert_eq!(process.wait_end().signal(), Some(Signal::TERM.as_raw()), "{line}");
+    assert_eq!(process.wait_exit().signal(), Some(Signal::TERM.as_raw()), "{line}");
 }
 
 fn output_files_begin_when_their_directory_returns() {
@@ -111,7 +114,7 @@ fn output_files_begin_when_their_directory_returns() {
     let mut node = host.start(&host.node("--data data --output-dir hung"));
     node.wait_for("listens on");
     // This uncovers the directory below, and fails the calls that wait.
-    ends(0, &mut host.shell("umount -icfl \"$PWD/hung\""));
+    assert_exit(0, &mut host.shell("umount -icfl \"$PWD/hung\""));
     let files = || {
         host.raftq("submit --wait --timeout 60s -- seq 10000").output().unwrap();
         fs::read_dir(host.folder.0.join("hung/output-node-1")).ok()?.next()
@@ -121,12 +124,12 @@ fn output_files_begin_when_their_directory_returns() {
 
 fn node_stops_while_its_certificates_hang() {
     let host = Host::new();
-    ends(0, &mut host.raftq(&format!("cert init --peers 1={} tls", host.addr)));
+    assert_exit(0, &mut host.raftq(&format!("cert init --peers 1={} tls", host.addr)));
     let mut node = host.start(&host.node("--data data --tls tls --slots 0"));
     node.wait_for("listens on");
-    ends(0, &mut host.shell("ln -sfT ../hung/x tls/node.crt"));
+    assert_exit(0, &mut host.shell("ln -sfT ../hung/x tls/node.crt"));
     node.signal(Signal::HUP);
     node.wait_for("tls does not respond");
     node.signal(Signal::TERM);
-    assert_eq!(node.wait_end().code(), Some(0), "{}", node.text());
+    assert_eq!(node.wait_exit().code(), Some(0), "{}", node.text());
 }

@@ -14,12 +14,12 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PID_NAMESPACE] => {
             node_reaps_an_orphan,
-            worker_reaps_an_orphan_and_stops_gently,
-            death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan,
-            death_of_a_guard_spares_what_the_entry_point_started,
+            worker_reaps_an_orphan_and_stops_gracefully,
+            guard_death_kills_command_descendants_but_not_other_orphans,
+            guard_death_spares_processes_of_the_entry_point,
             health_checks_the_worker_of_its_container,
-            ctrl_c_arrives_once,
-            second_ctrl_c_ends_at_once_with_the_code_of_the_node,
+            ctrl_c_is_delivered_once,
+            second_ctrl_c_exits_immediately_with_the_node_exit_code,
             signal_that_ends_the_child_is_in_the_exit_code,
         }
     }
@@ -43,7 +43,7 @@ impl Container {
         cluster.stop(1);
         let node = cluster.node_command(1);
         let container = Self::start(cluster, entry, &node);
-        container.cluster.wait_whole();
+        container.cluster.wait_connected();
         container.cluster.ok(&["--timeout", "30s", "submit", "--wait", "--", "true"]);
         container
     }
@@ -92,18 +92,20 @@ impl Container {
 
     /// Waits for the process that has this first argument.
     fn find(&self, argument: &str) -> Pid {
-        until(argument, || below(self.first, argument))
+        until(argument, || find_descendant(self.first, argument))
     }
 
     /// Kills the guard and waits for its replacement, by which time the node has cleaned up.
     fn replace_guard(&self) {
         let guard = self.find("guard");
         kill_process(guard, Signal::KILL).unwrap();
-        until("the next guard", || below(self.first, "guard").filter(|next| *next != guard));
+        until("the next guard", || {
+            find_descendant(self.first, "guard").filter(|next| *next != guard)
+        });
     }
 
     /// Starts a command and simulates Ctrl-C. Returns the command's pid once the node is stopping.
-    fn interrupt_at_work(&self) -> Pid {
+    fn interrupt_while_running(&self) -> Pid {
         self.cluster.ok(&["submit", "--", "sleep", "888"]);
         let command = self.find("888");
         kill_process_group(self.first, Signal::INT).unwrap();
@@ -150,10 +152,14 @@ fn children(of: Pid) -> Vec<Pid> {
 }
 
 /// Finds a living descendant by its first argument.
-fn below(top: Pid, argument: &str) -> Option<Pid> {
+fn find_descendant(top: Pid, argument: &str) -> Option<Pid> {
     children(top).into_iter().find_map(|pid| {
         let words = fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_pid())).ok()?;
-        if words.split('\0').nth(1) == Some(argument) { Some(pid) } else { below(pid, argument) }
+        if words.split('\0').nth(1) == Some(argument) {
+            Some(pid)
+        } else {
+            find_descendant(pid, argument)
+        }
     })
 }
 
@@ -167,7 +173,7 @@ fn node_reaps_an_orphan() {
     assert_is_reaped(container.orphan());
 }
 
-fn worker_reaps_an_orphan_and_stops_gently() {
+fn worker_reaps_an_orphan_and_stops_gracefully() {
     let mut container = Container::worker();
     assert_is_reaped(container.orphan());
     kill_process(container.first, Signal::HUP).unwrap();
@@ -176,20 +182,20 @@ fn worker_reaps_an_orphan_and_stops_gently() {
     assert_eq!(container.exit_code(), Some(0), "{}", container.log());
 }
 
-fn death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan() {
+fn guard_death_kills_command_descendants_but_not_other_orphans() {
     let container = Container::node(PLAIN);
     container.cluster.ok(&["submit", "--", "sh", "-c", "env -i setsid sleep 888 & wait"]);
     let (own, orphan) = (container.find("888"), container.orphan());
     container.replace_guard();
     until("the command's child is gone", || parent(own).is_none().then_some(()));
-    assert_eq!(below(container.first, "777"), Some(orphan));
+    assert_eq!(find_descendant(container.first, "777"), Some(orphan));
 }
 
-fn death_of_a_guard_spares_what_the_entry_point_started() {
+fn guard_death_spares_processes_of_the_entry_point() {
     let container = Container::node(r#"sleep 777 & exec "$@""#);
     let helper = container.find("777");
     container.replace_guard();
-    assert_eq!(below(container.first, "777"), Some(helper));
+    assert_eq!(find_descendant(container.first, "777"), Some(helper));
 }
 
 fn health_checks_the_worker_of_its_container() {
@@ -210,16 +216,16 @@ fn health_checks_the_worker_of_its_container() {
     assert_eq!(frozen, (1, "worker  no response in time\n".into()));
 }
 
-fn ctrl_c_arrives_once() {
+fn ctrl_c_is_delivered_once() {
     let mut container = Container::node(PLAIN);
-    let command = container.interrupt_at_work();
+    let command = container.interrupt_while_running();
     kill_process(command, Signal::TERM).unwrap();
     assert_eq!(container.exit_code(), Some(0), "{}", container.log());
 }
 
-fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
+fn second_ctrl_c_exits_immediately_with_the_node_exit_code() {
     let mut container = Container::node(PLAIN);
-    container.interrupt_at_work();
+    container.interrupt_while_running();
     // The node treats a signal that closely follows the first as a duplicate, so keep sending.
     until("it has heard a second one", || {
         let _has_ended = kill_process_group(container.first, Signal::INT).is_err();

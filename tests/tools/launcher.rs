@@ -10,7 +10,7 @@ use crate::support::binary::raftq_binary;
 use crate::support::certificates::assert_contains;
 use crate::support::harness::until;
 use crate::support::ports::free_addr;
-use crate::support::service::{Folder, Logged, NODE, ends};
+use crate::support::service::{Folder, Logged, NODE, assert_exit};
 
 const ENV_SIGNALS: Need = Need { what: "GNU env 8.31", probe: "env --block-signal true" };
 
@@ -70,7 +70,7 @@ impl Node {
     }
 
     fn run(&self, script: &str) -> String {
-        ends(0, self.submit("--wait --retries 3 -- sh -c").arg(script))
+        assert_exit(0, self.submit("--wait --retries 3 -- sh -c").arg(script))
     }
 
     fn passes_descriptor(settings: &str) -> bool {
@@ -97,7 +97,7 @@ fn command_env_must_fit_the_kernel_limit() {
     let node = Node::start("", &format!("command-env = 'A={value}'"));
     assert_eq!(node.run("echo ${#A}"), format!("{}\n", value.len()));
     let folder = Folder::with(format!("{NODE}command-env = 'A={value}x'"));
-    assert_contains(&ends(2, &mut folder.raftq("config check f.toml")), "A is too long");
+    assert_contains(&assert_exit(2, &mut folder.raftq("config check f.toml")), "A is too long");
 }
 
 fn backup_command_is_in_no_argument_list() {
@@ -123,13 +123,13 @@ fn ignored_and_blocked_signals_are_reset() {
     const SHOW: &str = "grep -e SigBlk -e SigIgn /proc/self/status";
     const NONE: &str = "SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n";
     let (mut node, folder) = (Node::start(LAUNCHER, ""), Folder::with(""));
-    assert_eq!(ends(0, &mut node.submit(&format!("--wait -- {SHOW}"))), NONE);
+    assert_eq!(assert_exit(0, &mut node.submit(&format!("--wait -- {SHOW}"))), NONE);
     let line = format!("--addrs {} worker --queue q --exec {SHOW}", node.addr);
     let mut worker = Logged::start(&mut launched(&folder, LAUNCHER, &line), &folder.0);
-    assert_eq!(ends(0, &mut node.submit("--wait --queue q --payload x")), NONE);
+    assert_eq!(assert_exit(0, &mut node.submit("--wait --queue q --payload x")), NONE);
     for process in [&mut worker, &mut node.process] {
         process.signal(Signal::TERM);
-        assert!(process.wait_end().success());
+        assert!(process.wait_exit().success());
     }
 }
 
@@ -138,14 +138,14 @@ fn run_as_needs_four_capabilities() {
     for name in ["chown", "kill", "setgid", "setuid"] {
         let launcher = format!("setpriv --inh-caps=-all --bounding-set=-{name}");
         for line in ["config check f.toml", "node --config f.toml"] {
-            let error = ends(2, &mut launched(&folder, &launcher, line));
+            let error = assert_exit(2, &mut launched(&folder, &launcher, line));
             assert_contains(&error, &format!("without CAP_{}.", name.to_uppercase()));
         }
-        ends(0, &mut launched(&folder, &launcher, "config check f.toml -- --slots 0"));
+        assert_exit(0, &mut launched(&folder, &launcher, "config check f.toml -- --slots 0"));
     }
     let node = Node::start("setpriv --bounding-set=-all,+chown,+kill,+setgid,+setuid", RUN_AS);
     assert_eq!(node.run("id -un >/dev/stdout"), "nobody\n");
-    let error = ends(8, &mut node.submit("--wait --job-timeout 100ms -- sleep 600"));
+    let error = assert_exit(8, &mut node.submit("--wait --job-timeout 100ms -- sleep 600"));
     assert_contains(&error, "timed out");
     assert!(!node.process.text().contains("cannot signal"));
 }
@@ -162,14 +162,15 @@ fn denied_kill_is_logged() {
     let script = "touch started; while echo; do sleep 0.1; done";
     let line = "--chdir . -- setpriv --reuid=65534 sh -c";
     std::os::unix::fs::chown(&node.folder.0, Some(65_534), None).unwrap();
-    let id = ends(0, node.submit(line).arg(script));
+    let id = assert_exit(0, node.submit(line).arg(script));
     until("the command", || node.folder.0.join("started").exists().then_some(()));
-    ends(0, &mut node.folder.raftq(&format!("--addrs {} cancel {}", node.addr, id.trim())));
+    assert_exit(0, &mut node.folder.raftq(&format!("--addrs {} cancel {}", node.addr, id.trim())));
     node.process.wait_for("cannot signal a command's process");
 }
 
 fn run_as_needs_a_mapped_user() {
     let folder = Folder::with(format!("{NODE}{RUN_AS}"));
-    let error = ends(2, &mut launched(&folder, "unshare --map-root-user", "config check f.toml"));
+    let error =
+        assert_exit(2, &mut launched(&folder, "unshare --map-root-user", "config check f.toml"));
     assert_contains(&error, "--run-as nobody: cannot switch to this user");
 }

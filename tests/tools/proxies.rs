@@ -29,8 +29,8 @@ pub(crate) fn tests() -> Vec<Test> {
             every_recipe_has_a_test,
         }
         [ROOT, BRIDGE, CURL, NGINX] => {
-            nginx_on_another_host,
-            nginx_on_the_nodes_host,
+            nginx_recipe_works_on_another_host,
+            nginx_recipe_works_on_the_same_host,
         }
         [ROOT, BRIDGE, CURL] => {
             require_token_overrides_insecure,
@@ -140,7 +140,7 @@ impl Client<'_> {
     }
 }
 
-fn nginx_on_another_host() {
+fn nginx_recipe_works_on_another_host() {
     let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx on another host"));
     hosts.run("queue-a", &format!("raftq cert init --all --peers {PEERS} tls"));
     let [first, _second, _third] = [1, 2, 3].map(|id| {
@@ -173,7 +173,7 @@ fn nginx_on_another_host() {
     assert_eq!(status, 502, "nginx must verify the nodes");
 }
 
-fn nginx_on_the_nodes_host() {
+fn nginx_recipe_works_on_the_same_host() {
     let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx on a node's host"));
     let flags = format!("--listen 127.0.0.1:7101 --peers 1=127.0.0.1:7101 {flags}");
     let _node = start_node(&hosts, 1, &flags);

@@ -15,7 +15,7 @@ pub(crate) fn tests() -> Vec<Test> {
         }
         [ROOT] => {
             output_paths_are_opened_as_the_commands_user,
-            most_variables_fit_beside_a_job_token,
+            maximum_variable_count_fits_beside_a_job_token,
         }
         [MOUNT_NAMESPACE, SETPRIV] => {
             job_with_another_users_home_finds_its_own_token,
@@ -74,7 +74,7 @@ fn output_paths_are_opened_as_the_commands_user() {
     assert!(!cluster.dir().join("new").exists());
 }
 
-fn most_variables_fit_beside_a_job_token() {
+fn maximum_variable_count_fits_beside_a_job_token() {
     let cluster = Cluster::start("run-as variables", 1, &["--run-as", "nobody"]);
     let flags: Vec<String> = (0..1024).map(|number| format!("--env=V{number}=x")).collect();
     let mut args = vec!["submit", "--wait"];

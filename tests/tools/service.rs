@@ -8,18 +8,18 @@ use rustix::process::Signal;
 
 use crate::needs::{CGROUP2, NET_NAMESPACE, Test, tests};
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{PATIENCE, until};
-use crate::support::service::{Folder, Logged, Manager, NODE, ends};
+use crate::support::harness::{WAIT_TIMEOUT, until};
+use crate::support::service::{Folder, Logged, Manager, NODE, assert_exit};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [NET_NAMESPACE] => {
             node_waits_for_the_name_server,
             node_waits_for_its_address_and_tells_the_service_manager,
-            typing_errors_fail_without_waiting,
+            config_typos_fail_without_waiting,
             jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned,
             unwritable_directories_are_explained,
-            user_unit_is_divided_only_if_it_is_delegated,
+            user_unit_gets_child_cgroups_only_if_delegated,
         }
         [NET_NAMESPACE, CGROUP2] => {
             node_that_runs_commands_warns_of_a_group_oom_kill,
@@ -64,7 +64,7 @@ fn jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned() {
             command.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
             command.args(["--preserve-credentials", raftq_binary()]);
             command.args(["--addrs", "127.0.0.1:1", "--timeout", "60s"]).args(line.split(' '));
-            ends(0, command.env("XDG_CONFIG_HOME", &folder.0))
+            assert_exit(0, command.env("XDG_CONFIG_HOME", &folder.0))
         };
         let node = boot(1, 1);
         let job = client(&node, "submit --lease 1h -- sleep 600");
@@ -83,13 +83,15 @@ fn unwritable_directories_are_explained() {
     let folder = Folder::with(NODE);
     let read_only = "mkdir -p ro; mount -t tmpfs -o ro none ro";
     for verb in ["node --config f.toml", "--addrs 127.0.0.1:1 worker --commands"] {
-        let text = ends(1, &mut isolated(&folder, read_only, &format!("{verb} --data ro/data")));
+        let text =
+            assert_exit(1, &mut isolated(&folder, read_only, &format!("{verb} --data ro/data")));
         assert!(text.contains("Mount a writable volume"), "{text}");
         let mut command = isolated(&folder, read_only, &format!("{verb} --command-dir ro"));
         Logged::start(&mut command, &folder.0).wait_for("cannot write to their working directory");
         // Without capabilities, root obeys the mode.
         let denied = r#"mkdir -p -m 500 locked; exec setpriv --bounding-set=-all "$0" "$@""#;
-        let text = ends(1, &mut isolated(&folder, denied, &format!("{verb} --data locked/data")));
+        let text =
+            assert_exit(1, &mut isolated(&folder, denied, &format!("{verb} --data locked/data")));
         assert!(text.contains("runs as uid 0") && text.contains("chown"), "{text}");
     }
 }
@@ -110,20 +112,20 @@ fn node_waits_for_its_address_and_tells_the_service_manager() {
     let mut node = isolated(&folder, "true", line);
     // An abstract socket is not visible from another network namespace.
     let socket = UnixDatagram::bind(folder.0.join("notify")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let manager = Manager { socket, name: folder.0.join("notify").display().to_string() };
     let mut node = Logged::start(node.env("NOTIFY_SOCKET", &manager.name), &folder.0);
     node.wait_for("no network interface has this address");
-    let message = manager.hears("EXTEND_TIMEOUT_USEC=");
+    let message = manager.wait_for_message("EXTEND_TIMEOUT_USEC=");
     assert!(message.contains("STATUS=waiting: cannot listen on 192.0.2.1:1"), "{message}");
     let mut add = Command::new("nsenter");
     add.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
     add.args(["--preserve-credentials", "sh", "-c"]);
-    ends(0, add.arg("PATH=$PATH:/usr/sbin; ip address add 192.0.2.1/32 dev lo"));
-    manager.hears("READY=1");
+    assert_exit(0, add.arg("PATH=$PATH:/usr/sbin; ip address add 192.0.2.1/32 dev lo"));
+    manager.wait_for_message("READY=1");
 }
 
-fn typing_errors_fail_without_waiting() {
+fn config_typos_fail_without_waiting() {
     let folder = Folder::with(NODE);
     for (sources, flags, code, told) in [
         ("files", "--listen queue.test:1", 2, "--listen queue.test:1"),
@@ -136,7 +138,7 @@ fn typing_errors_fail_without_waiting() {
     ] {
         let line = format!("node --config f.toml {flags}");
         let mut node = isolated(&folder, own_resolver(&folder, sources), &line);
-        let text = ends(code, &mut node);
+        let text = assert_exit(code, &mut node);
         assert!(text.contains(told) && !text.contains("waiting"), "{flags}: {text}");
     }
 }
@@ -154,12 +156,12 @@ fn node_that_runs_commands_warns_of_a_group_oom_kill() {
         node.wait_for("node 1 listens on");
         assert_eq!(node.text().contains("memory.oom.group is 1"), warns, "{}", node.text());
         node.signal(Signal::TERM);
-        node.wait_end();
+        node.wait_exit();
     }
 }
 
 /// Plain files stand in for the cgroups, and a script for the user's service manager.
-fn user_unit_is_divided_only_if_it_is_delegated() {
+fn user_unit_gets_child_cgroups_only_if_delegated() {
     let unit = "user.slice/user@0.service/app.slice/rq.service";
     for (answer, commands_max) in [("yes", Some("80")), ("no", None)] {
         let folder = Folder::with(NODE);

@@ -11,13 +11,13 @@ const SCRIPT: Need = Need { what: "script and a terminal", probe: "script -qec t
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [SCRIPT] => {
-            terminal_is_asked_before_a_purge,
-            only_a_terminal_is_shown_the_payload,
+            purge_asks_for_confirmation_on_a_terminal,
+            payload_is_shown_only_on_a_terminal,
         }
     }
 }
 
-fn terminal_is_asked_before_a_purge() {
+fn purge_asks_for_confirmation_on_a_terminal() {
     let cluster = Cluster::start("purge-question", 1, &["--slots", "0"]);
     let failed = || cluster.ok(&["dead", "list", "--json"]).lines().count();
     let submit = ["submit", "--queue", "q", "--ttl", "1ms", "--lines", "-"];
@@ -50,7 +50,7 @@ fn terminal_is_asked_before_a_purge() {
     until("the purge", || (failed() == 0).then_some(()));
 }
 
-fn only_a_terminal_is_shown_the_payload() {
+fn payload_is_shown_only_on_a_terminal() {
     let cluster = Cluster::start("shown-payload", 1, &["--slots", "0"]);
     let longest = "é".repeat(200);
     for (payload, shown) in [

@@ -17,7 +17,7 @@ pub(crate) fn tests() -> Vec<Test> {
         [ROOT] => {
             only_other_users_need_a_token,
             requiring_tokens_does_not_lock_out_the_caller,
-            command_runs_as_the_user_that_the_node_names,
+            command_runs_as_the_run_as_user,
         }
     }
 }
@@ -26,12 +26,12 @@ pub(crate) fn tests() -> Vec<Test> {
 const STRANGER: u32 = 64_123;
 
 /// Another user on this host. Only root can switch to that user.
-struct Stranger {
+struct OtherUser {
     program: PathBuf,
     addrs: String,
 }
 
-impl Stranger {
+impl OtherUser {
     /// Copies the binary to a place where this user can run it.
     fn of(cluster: &Cluster) -> Self {
         let number = cluster.pid(1);
@@ -54,7 +54,7 @@ impl Stranger {
     }
 }
 
-impl Drop for Stranger {
+impl Drop for OtherUser {
     fn drop(&mut self) {
         fs::remove_dir_all(self.program.parent().unwrap()).ok();
     }
@@ -65,7 +65,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Sends text as this process's own user, and returns the whole response.
-fn say(addr: &str, words: &str) -> String {
+fn send_text(addr: &str, words: &str) -> String {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.write_all(words.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
@@ -76,13 +76,15 @@ fn say(addr: &str, words: &str) -> String {
 
 fn only_other_users_need_a_token() {
     let cluster = Cluster::start("keys", 3, &[]);
-    cluster.wait_whole();
+    cluster.wait_connected();
     // The owner needs no token for the command line, text mode or HTTP.
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "hello"]), "hello\n");
-    assert!(say(cluster.addr(1), "status\n").contains("role="));
-    assert!(say(cluster.addr(1), "GET /api/v1/jobs HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200"));
+    assert!(send_text(cluster.addr(1), "status\n").contains("role="));
+    assert!(
+        send_text(cluster.addr(1), "GET /api/v1/jobs HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200")
+    );
     assert!(cluster.ok(&["auth"]).starts_with("on: "));
-    let stranger = Stranger::of(&cluster);
+    let stranger = OtherUser::of(&cluster);
     let refused = stranger.raftq("", &["submit", "--", "id"]);
     let told = text(&refused.stderr);
     assert_eq!(refused.status.code(), Some(7), "{told}");
@@ -115,7 +117,7 @@ fn only_other_users_need_a_token() {
 fn requiring_tokens_does_not_lock_out_the_caller() {
     let cluster = Cluster::start("open", 1, &[]);
     cluster.ok(&["auth", "off"]);
-    let stranger = Stranger::of(&cluster);
+    let stranger = OtherUser::of(&cluster);
     until("the node has heard that it is open", || {
         stranger.raftq("", &["submit", "--", "true"]).status.success().then_some(())
     });
@@ -132,7 +134,7 @@ fn requiring_tokens_does_not_lock_out_the_caller() {
 
 /// S8: commands that run as another user cannot read the node's files, and their output still
 /// works.
-fn command_runs_as_the_user_that_the_node_names() {
+fn command_runs_as_the_run_as_user() {
     let cluster = Cluster::start("run-as", 1, &["--run-as", "nobody"]);
     let said = cluster.raftq(&[
         "submit",

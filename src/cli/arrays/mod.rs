@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_estimates_the_time_only_for_a_whole_array() {
+    fn progress_estimates_the_time_only_for_a_fully_submitted_array() {
         let members = Members { open: 6, completed: 3, failed: 1, ..Members::default() };
         let pace = (2, Duration::from_secs(4));
         assert_eq!(

@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_whose_digests_differ_at_one_index_are_named() {
+    fn digest_mismatch_names_the_nodes() {
         let alike = cluster(vec![node(1, true, 64, "aa"), node(2, true, 64, "aa")]);
         assert_eq!(fault(&alike, None), None);
         let apart = cluster(vec![node(1, true, 64, "aa"), node(2, true, 128, "bb")]);
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn too_few_alive_is_unhealthy_only_when_asked() {
+    fn dead_nodes_are_unhealthy_only_below_the_required_count() {
         let one_dead = cluster(vec![node(1, true, 0, ""), node(2, false, 0, "")]);
         assert_eq!(fault(&one_dead, None), None);
         let (exit, text) = fault(&one_dead, Some(2)).unwrap();
@@ -615,14 +615,14 @@ mod tests {
     }
 
     #[test]
-    fn a_view_without_a_leader_is_marked() {
+    fn status_without_a_leader_exits_as_unreachable() {
         let mut own = cluster(vec![node(1, true, 0, "")]);
         own.from_leader = false;
         assert_eq!(fault(&own, None).unwrap().0, Exit::Unreachable);
     }
 
     #[test]
-    fn only_a_200_is_ready() {
+    fn only_http_200_means_ready() {
         assert_eq!(parse_readiness(200, "ready\n"), Ok(()));
         assert_eq!(
             parse_readiness(503, "no leader for 812 ms\n"),

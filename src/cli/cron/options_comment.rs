@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comment_keeps_its_output_files_beside_the_setup_of_its_line() {
+    fn comment_output_paths_merge_with_the_line_setup() {
         let stated = SpecifiedSettings::parse("--stdout /log/out --stderr /log/err").unwrap();
         let line = Setup { chdir: Some("/srv/app".into()), ..Setup::default() };
         let options = stated.settings(&line, None).options.unwrap();

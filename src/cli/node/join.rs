@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_joins() {
+    fn join_is_recognized_only_for_the_node_subcommand() {
         let verb_of = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             subcommand(&args).map(ToOwned::to_owned)

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_cannot_change_the_structure_of_json() {
+    fn cell_value_cannot_inject_json() {
         let (template, name) = (Some(r#"{"to":"Dear {to}","cents":{cents}}"#), r#"a","admin":"\"#);
         let escaped = r#"{"to":"Dear a\",\"admin\":\"\\","cents":1.50}"#;
         assert_eq!(fill_template(template, [name, "1.50"]).unwrap(), escaped);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_json_is_not_filled_as_text() {
+    fn malformed_json_template_is_rejected() {
         for template in [r#"{"to":"{to}""#, r#"{ "to": "{to}", }"#, r#"[{"to":"{to}"}"#] {
             assert!(
                 fill_template(Some(template), ["a", "1"]).unwrap_err().contains("starts like JSON")

@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_cases_are_sent_or_left_out() {
+    fn secret_detection_matches_the_shared_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/secrets.txt");
         let table = std::fs::read_to_string(path).unwrap();
         for case in table.split("\n\n") {
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_variable_takes_its_group_along() {
+    fn invalid_variable_omits_its_related_variables() {
         let variables = [("GIT_CONFIG_COUNT".to_owned(), "1".to_owned())].into();
         assert_eq!(excluded_names(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(), 1);
     }

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_and_payloads_are_shown_in_a_line_that_a_terminal_can_take() {
+    fn job_body_is_shown_as_one_escaped_line() {
         let command = |words: &[&str]| Body::Command(words.iter().map(|it| (*it).into()).collect());
         let long = "x".repeat(200);
         let cut = format!("which has the payload `{}...`", "x".repeat(SHOWN_MAX));

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_has_no_more_lines_than_there_are_rows_and_no_break_after_the_last() {
+    fn page_fits_the_screen_without_a_trailing_newline() {
         let lines = ["head", "one", "two"].map(String::from);
         assert_eq!(page(&lines, 2), "\x1b[Hhead\x1b[K\none\x1b[K\x1b[J");
         assert_eq!(page(&lines, 24).matches('\n').count(), 2);

@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_name_is_valid_and_never_that_of_a_built_in_worker() {
+    fn default_name_is_valid_and_avoids_built_in_names() {
         for (host, suffix, name) in [
             ("build-1.example.org\n", None, "build-1.example.org"),
             ("build-1\n", Some(0xbeef), "build-1-0000beef"),

@@ -612,7 +612,7 @@ mod tests {
     use crate::types::{Millis, NodeId};
 
     #[test]
-    fn drained_worker_has_nothing_left_once_it_has_ended() {
+    fn drain_completes_when_the_worker_exits() {
         let worker = WorkerId::new("w").unwrap();
         let view = |state: &str, running, intake, serves| WorkerView {
             id: worker.clone(),

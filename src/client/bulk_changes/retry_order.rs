@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn only_jobs_that_would_start_at_once_pull_their_prerequisites_forward() {
+    fn prerequisites_are_retried_first_only_for_the_run_policy() {
         let plain = Options::default();
         let chain = |policy| [after(1, policy), after(3, policy), plain.clone(), plain.clone()];
         assert_eq!(order(&chain(AfterFailed::Run)), [3, 1, 0, 2]);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_wait_precede_their_prerequisites_at_the_level_that_makes_them_wait() {
+    fn dependents_are_retried_first_from_the_ordering_level() {
         let jobs = [
             Options::default(),
             after(0, AfterFailed::Fail),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn no_job_moves_so_that_it_could_overtake_its_group() {
+    fn reordering_preserves_group_order() {
         let group = |options| Options { group: GroupName::new("a").ok(), ..options };
         let (plain, dependent) = (group(Options::default()), group(after(0, AfterFailed::Fail)));
         let jobs = [plain.clone(), dependent.clone(), dependent.clone(), plain, dependent];
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn callback_follows_its_members() {
+    fn callback_is_retried_after_its_members() {
         let callback =
             Options { hold: true, after_failed: Some(AfterFailed::Run), ..Options::default() };
         let member = Options { batch: Some(id(0)), ..Options::default() };

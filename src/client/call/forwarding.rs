@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_restarts_the_wait() {
+    fn new_term_restarts_the_forwarding_delay() {
         let mut state = Forwarding::default();
         assert!(!redirect(&mut state, 1, false, 0));
         assert!(!redirect(&mut state, 2, false, 900));

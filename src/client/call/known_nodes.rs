@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn address_that_failed_goes_last_for_a_second() {
+    fn failed_address_is_tried_last_for_a_second() {
         let mut cluster = cluster(&["a", "b", "c", "a"]);
         assert_eq!(order(&cluster, 0), ["a", "b", "c"]);
         cluster.failed(&"a".into(), Moment(100));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_fails_many_calls_at_once_moves_the_round_once() {
+    fn concurrent_failures_rotate_the_addresses_once() {
         let mut cluster = cluster(&["a", "b", "c"]);
         for _ in 0..10_000 {
             cluster.failed(&"a".into(), Moment(100));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn welcome_adds_voters_and_forgets_former_ones_but_no_seed() {
+    fn welcome_replaces_voters_and_keeps_seeds() {
         let mut cluster = cluster(&["a"]);
         let mut welcome = Welcome {
             version: 1,
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn list_of_a_follower_or_a_deposed_leader_only_adds_and_within_a_bound() {
+    fn non_leader_member_list_only_adds_addresses_up_to_a_limit() {
         let mut cluster = cluster(&["seed"]);
         let list = |addr: &str| [(NodeId(2), addr.to_owned())];
         cluster.listed(NodeId(1), Some(&hint(1, "seed", 7)), &list("new"));
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_used_up_comes_back_with_time_and_calls() {
+    fn retry_budget_refills_with_time_and_calls() {
         let mut budget = RetryBudget::default();
         assert!((0..1000).all(|_| budget.try_withdraw(Moment(0))));
         assert!(!budget.try_withdraw(Moment(9)));

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tls_failure_outlasts_a_timeout_and_is_logged_once_a_minute() {
+    fn tls_error_takes_precedence_over_a_timeout_and_is_logged_once_a_minute() {
         let (mut faults, addr) = (DialFailures::default(), Addr::from("n1:1"));
         let tls = DialError::new(&addr, DialErrorKind::Tls, "expired");
         let timeout = DialError::new(&addr, DialErrorKind::Unreachable, "timeout");

@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn caller_writes_directly_unless_the_last_responses_went_to_several_callers() {
+    fn direct_writes_are_used_only_with_a_single_caller() {
         let node = TcpListener::bind("127.0.0.1:0").unwrap();
         let (shared, request) = (connect(&node), Arc::new(Request::ListWorkers));
         let direct_writes = [1, 2, 2, 1, 1].map(|callers| {

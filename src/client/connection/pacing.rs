@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn each_release_wakes_only_the_oldest_waiter_and_newcomers_do_not_overtake() {
+    fn waiters_are_admitted_in_fifo_order() {
         let (pacer, woken) = (Pacer::new(2), Arc::new(Mutex::new(Vec::new())));
         let _other = pacer.try_acquire().unwrap();
         let mut permit = pacer.try_acquire().unwrap();

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_float_arrives_or_the_submit_fails() {
+    fn floats_round_trip_or_the_submit_fails() {
         let mut rng = fastrand::Rng::with_seed(1);
         let random = std::iter::repeat_with(|| f64::from_bits(rng.u64(..))).take(10_000);
         for number in random.chain([f64::NAN, f64::INFINITY, -0.0]) {

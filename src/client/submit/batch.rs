@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_is_cut_by_count_and_by_bytes_and_keeps_its_order() {
+    fn batch_is_split_by_count_and_bytes_in_order() {
         let many = chunks((0..300).map(|at| job(at, 10)).collect());
         let counts: Vec<usize> = many.iter().map(Vec::len).collect();
         assert_eq!(counts, [128, 128, 44]);

@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_progress_wins_and_extensions_add_up() {
+    fn latest_progress_wins_and_extensions_accumulate() {
         let (context, hold, _woken) = context();
         for percent in 0..200 {
             context.progress(percent, "é".repeat(200));
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_the_end_ends_when_the_worker_is_dropped() {
+    fn cancellation_wait_returns_when_the_worker_is_dropped() {
         let (context, hold, _woken) = context();
         let waiting = std::thread::Builder::new().spawn({
             let context = context.clone();

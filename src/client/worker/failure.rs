@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_cluster_gets_a_counted_delay_as_free_or_final() {
+    fn counted_delay_falls_back_on_an_older_cluster() {
         let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
         assert_eq!(failure.next(), NextStep::CountedHoldGroup(7));
         for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn panic_in_the_display_of_an_error_fails_its_attempt_alone() {
+    fn panic_in_an_error_display_fails_only_its_attempt() {
         struct Unprintable;
         impl std::fmt::Display for Unprintable {
             fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn handler_that_panics_fails_its_attempt_alone() {
+    fn handler_panic_fails_only_its_attempt() {
         let payload = || Body::Payload(Bytes::from_static(b"x"));
         let early = from_async(|_, _| {
             if true {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn result_too_long_fails_its_attempt_and_an_error_keeps_its_start() {
+    fn oversized_result_fails_and_long_error_is_truncated() {
         let echo = from_async(|_, payload: Bytes| async move { Ok::<_, String>(payload) });
         let result = |bytes| Body::Payload(Bytes::from(vec![b'a'; bytes]));
         let whole = handle(Arc::clone(&echo), result(OUTPUT_BYTES_MAX));
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_not_added_to_a_result_that_an_old_cluster_may_store() {
+    fn log_is_not_appended_to_a_result_on_an_old_cluster() {
         let handler = from_blocking(|job: Context, payload: Bytes| {
             job.log("hello");
             if payload.is_empty() { Err("empty") } else { Ok(payload) }
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_says_what_happens_next() {
+    fn failure_determines_the_next_step() {
         let days = |days: u64| Duration::from_secs(days * 86_400);
         let too_long = "cannot retry after 31d: the maximum is 30d; no";
         for (failure, next, error) in [

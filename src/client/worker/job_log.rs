@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_keeps_its_end_and_never_displaces_the_result() {
+    fn log_keeps_its_tail_and_never_displaces_the_result() {
         assert_eq!(stored_log(&[], 2), (String::new(), false));
         assert_eq!(stored_log(&["é", "b"], 7), ("é\nb\n".into(), false));
         assert_eq!(stored_log(&["é", "b"], 6), ("\nb\n".into(), true));

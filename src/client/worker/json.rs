@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_argument_is_the_payload_the_previous_result_or_the_list_of_results() {
+    fn argument_comes_from_the_payload_or_prerequisite_results() {
         assert_eq!(run(task("sum", "[1, 2]"), &["7"]), Ok("3".into()));
         assert_eq!(run(task("nothing", "null"), &[]), Ok("null".into()));
         assert_eq!(run(task("nothing", "{}"), &[]), Ok("null".into()));

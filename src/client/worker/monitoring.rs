@@ -65,7 +65,7 @@ mod tests {
     use crate::types::Fence;
 
     #[test]
-    fn only_the_failure_of_a_job_is_an_error() {
+    fn only_a_final_job_failure_is_logged_as_an_error() {
         let job = || Job::payload("mail", "").meta("task", "send");
         for (job, attempt, next, expected) in [
             (job().retries(1), 1, NextStep::Usual, Level::Warn),

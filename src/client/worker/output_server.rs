@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_arrive_in_time_at_one_megabit_with_any_readers() {
+    fn responses_arrive_in_time_on_a_one_megabit_link() {
         let mut window = Window::default();
         for readers in [1, 1, 1, 6, 6, 12, 1, 1] {
             let (_, took_ms) = simulate_round(&mut window, readers, 125);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_grow_on_a_fast_link_and_shrink_when_it_slows_down() {
+    fn chunk_size_adapts_to_link_speed() {
         let mut window = Window::default();
         let pieces = [(); 3].map(|()| simulate_round(&mut window, 1, 100_000).0);
         assert_eq!(pieces[2], RESPONSE_BYTES_MAX, "{pieces:?}");

@@ -130,7 +130,7 @@ mod tests {
     use crate::client::worker::failure::Failure;
 
     #[test]
-    fn failure_hides_the_marked_parts() {
+    fn failure_messages_match_the_redaction_table() {
         for case in include_str!("../../../tests/support/redaction.txt").lines() {
             let kept: Vec<_> = case.split(['«', '»']).step_by(2).collect();
             let failure = Failure::new(case.replace(['«', '»'], ""));

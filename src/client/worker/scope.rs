@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn handler_continues_until_it_asks_for_a_step_while_none_is_running() {
+    fn closing_scope_is_idle_once_the_handler_requests_its_next_step() {
         let scope = scope();
         let _entered = scope.enter(Caller::Handler);
         let step = scope.begin_step().unwrap();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn handler_in_no_step_gets_only_the_time_for_its_save() {
+    fn closing_scope_without_a_step_waits_only_for_a_save() {
         let scope = scope();
         drop(scope.begin_step());
         let save = scope.begin_save();

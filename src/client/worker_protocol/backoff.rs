@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn call_is_made_one_at_a_time_and_later_after_each_failure() {
+    fn calls_do_not_overlap_and_back_off_after_failures() {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut call = Backoff::due_at(Moment(100));
         assert!(!call.try_begin(Moment(99)));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn call_that_was_held_back_is_repeated_soon() {
+    fn deferred_call_is_retried_quickly() {
         let mut call = Backoff::default();
         let pauses = [(); 30].map(|()| {
             call.on_local_failure(Moment(0));

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_throttled_to_the_newest_per_second() {
+    fn only_the_latest_progress_is_sent_each_second() {
         let mut notes = ProgressThrottle::default();
         let mut sent = Vec::new();
         for now in 0..3500 {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_sent_while_an_answer_is_awaited_and_what_was_lost_is_sent_again() {
+    fn progress_waits_for_a_response_and_is_resent_if_lost() {
         let mut notes = ProgressThrottle::default();
         let queue_progress = |notes: &mut ProgressThrottle, percent| {
             notes.queue_progress(JOB, Fence(1), (percent, String::new()), Moment(0));

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn needs_are_written_as_they_can_be_read() {
+    fn resource_needs_round_trip_through_text() {
         for text in ["gpu=1,mem=24GiB", "mem=1.5GiB", "mem=2000000000", "scratch=1048576"] {
             assert_eq!(text.parse::<NeedList>().unwrap().to_string(), text);
         }

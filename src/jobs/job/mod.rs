@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_has_priority_and_a_failure_keeps_its_stderr() {
+    fn truncation_prefers_stdout_on_success_and_keeps_stderr_on_failure() {
         assert_eq!(truncated_lengths(true, 1000, 24), (1000, 24, false));
         assert_eq!(truncated_lengths(true, 1024, 500), (1024, 0, false));
         assert_eq!(truncated_lengths(true, 1025, 500), (1024, 0, true));

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_only_advance() {
+    fn explanation_time_never_moves_backwards() {
         let explanation = Explanation {
             id: JobId([1; 16]),
             queue: QueueName::default(),

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_read_in_every_usual_spelling() {
+    fn amounts_parse_with_common_unit_suffixes() {
         for text in ["1536MiB", "1536m", "1536Mi", " 1.5 GiB ", "1.5g", "1610612736"] {
             assert_eq!(parse_amount(text), Ok(1536 << 20), "{text}");
         }

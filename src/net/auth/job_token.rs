@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pass_of_an_attempt_names_it_and_allows_no_queue() {
+    fn attempt_pass_identifies_the_attempt_and_grants_no_queue() {
         let attempt = AttemptId { job: JobId([7; 16]), fence: Fence(u64::MAX) };
         assert_eq!(AttemptId::from_pass(&attempt.to_pass()), Some(attempt));
         assert!(!attempt.to_pass().is_for(&QueueName::default()));

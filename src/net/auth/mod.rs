@@ -548,7 +548,7 @@ mod tests {
     use crate::types::Level;
 
     #[test]
-    fn a_node_that_falls_behind_still_serves_metrics_to_a_token_that_it_knows() {
+    fn lagging_node_still_serves_metrics_to_a_known_token() {
         let token = token_format::make(|| 7);
         let add = KeyChange::Add(Box::new(NewToken {
             id: token_format::id(&token).unwrap(),

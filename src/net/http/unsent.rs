@@ -74,7 +74,7 @@ mod tests {
     use crate::net::http::messages::whole;
 
     #[test]
-    fn only_large_responses_to_reads_are_rejected() {
+    fn exhausted_budget_rejects_only_large_read_responses() {
         let budget = Budget::new(3 * CHUNK_BYTES);
         let count = |bytes, is_repeatable| {
             charge_to_budget(Response::new(whole(vec![7; bytes])), &budget, is_repeatable)

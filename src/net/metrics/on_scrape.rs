@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_differ_only_if_two_are_known() {
+    fn digest_comparison_ignores_unknown_digests() {
         assert!(digests_differ(["aa", "", "ab"].into_iter()));
         assert!(!digests_differ(["aa", "", "aa"].into_iter()));
     }

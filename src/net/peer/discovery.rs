@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_program_is_known_by_the_cluster_that_it_names() {
+    fn older_peer_is_a_member_only_if_it_sends_a_cluster_id() {
         let met = of_caller(&hello(ClusterId::default(), None), OWN);
         let level_max = Some(Level::FIRST);
         assert_eq!(met, Met { dir: Some(THEIRS), level_max, ..Met::default() });
@@ -141,7 +141,7 @@ mod tests {
     /// The peer proves that a cluster existed even if it has lost its log, or if its last entries
     /// are not known to be committed.
     #[test]
-    fn a_log_knows_a_cluster_also_by_the_directories_in_it_and_by_its_loss() {
+    fn recorded_directory_or_healing_implies_an_existing_cluster() {
         let knows = |log| of_caller(&hello(ClusterId::default(), Some(log)), OWN).knows_cluster();
         let log = Holding { last_index: Index(3), ..Holding::default() };
         assert!(!knows(log));

@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_without_link_takes_nothing() {
+    fn disconnected_queue_rejects_messages() {
         let (queue, outbox) = queue();
         assert!(!queue.send(append(1)));
         assert!(outbox.queue.is_empty());
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_holds_all_that_raft_may_have_in_flight() {
+    fn queue_fits_the_raft_in_flight_window() {
         let (queue, outbox) = queue();
         outbox.link.is_up.store(true, Ordering::Relaxed);
         assert!((0..16).all(|_| queue.send(append(INFLIGHT_BYTES_MAX / 16))));
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn small_message_is_written_at_once_and_a_large_one_by_the_task() {
+    fn small_messages_are_written_directly_and_large_ones_are_queued() {
         let (queue, outbox) = queue();
         let (near, mut far) = sockets();
         outbox.open(Some(near));
@@ -493,7 +493,7 @@ mod tests {
 
     /// After a partial write, the rest of the message is sent before anything else.
     #[test]
-    fn message_that_does_not_fit_into_the_socket_is_ended_by_the_task() {
+    fn partial_write_is_completed_by_the_writer_task() {
         let (queue, outbox) = queue();
         let (near, mut far) = sockets();
         let mut task = near.try_clone().unwrap();
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn rest_of_a_message_never_reaches_another_link() {
+    fn partial_message_is_discarded_on_reconnect() {
         let (queue, outbox) = queue();
         let (near, _far) = sockets();
         outbox.open(Some(near));
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn link_that_breaks_under_a_message_takes_no_more_of_it() {
+    fn write_error_disables_direct_writes() {
         let (queue, outbox) = queue();
         let (near, far) = sockets();
         outbox.open(Some(near));
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_a_second_and_differ() {
+    fn reconnect_backoff_grows_within_bounds() {
         let mut pause = Backoff(PAUSE_MIN);
         let pauses: Vec<Duration> = (0..20).map(|_| pause.next()).collect();
         assert!(pauses.iter().all(|pause| *pause >= PAUSE_MIN / 2 && *pause <= PAUSE_MAX));

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_stays_only_while_it_leads_to_the_directory_and_place_that_are_wanted() {
+    fn link_is_kept_only_while_its_directory_and_address_match() {
         let linked = || {
             let target = Target::new(wanted_peer(&["old:1", "new:1"], None));
             assert!(target.reach("new:1", DirId([1; 16])));

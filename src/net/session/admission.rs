@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn not_leader_outranks_a_fault_and_names_the_leader() {
+    fn not_leader_takes_precedence_over_validation_errors() {
         let request = Request::SubmitJob(job(&[]));
         let no = admit(&request, &view(false, Some(2))).expect_err("a follower");
         assert_eq!((no.code, no.leader.map(|hint| hint.id)), (Code::NotLeader, Some(NodeId(2))));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_pass_anywhere_a_leader_is_known() {
+    fn reads_are_admitted_wherever_a_leader_is_known() {
         let read = || Request::GetJob { id: JobId::default() };
         assert_eq!(rejection_code(read(), &view(false, Some(2))), None);
         assert_eq!(rejection_code(read(), &view(true, Some(1))), None);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_status_is_the_leaders_unless_asked_for_the_nodes_own() {
+    fn cluster_status_needs_the_leader_unless_local() {
         let ask = |local| Request::GetClusterStatus { local };
         assert_eq!(rejection_code(ask(false), &view(false, Some(2))), Some(Code::NotLeader));
         assert_eq!(rejection_code(ask(false), &view(false, None)), Some(Code::Unavailable));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn stopping_node_begins_nothing_and_ends_what_it_can() {
+    fn stopping_node_rejects_submits_but_admits_cancels_and_reads() {
         let mut view = view(true, Some(1));
         view.stopping = true;
         assert_eq!(

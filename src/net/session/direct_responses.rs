@@ -198,7 +198,7 @@ mod tests {
 
     /// A response that is pending when the session ends keeps neither the memory nor the socket.
     #[test]
-    fn ended_session_holds_nothing_for_answers_that_are_still_to_come() {
+    fn closed_session_releases_the_memory_of_pending_requests() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = block_on(TcpStream::connect(listener.local_addr().unwrap())).unwrap();
         let mut far = listener.accept().unwrap().0;

@@ -95,7 +95,7 @@ mod tests {
     use crate::net::shared::Budget;
 
     #[test]
-    fn each_request_ends_once_and_gives_its_bytes_back() {
+    fn each_request_finishes_once_and_releases_its_bytes() {
         let budget = Budget::new(10);
         let hold = || budget.hold(5).expect("there is room");
         let mut in_flight = InFlight::default();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_than_the_most_is_refused() {
+    fn request_above_the_in_flight_limit_is_rejected() {
         let budget = Budget::new(0);
         let mut in_flight = InFlight::default();
         let mut begin =

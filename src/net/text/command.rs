@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_checked_and_limits_lowered() {
+    fn arguments_are_validated_and_limits_clamped() {
         let jobs = parse("jobs queue=mail state=RUNNING limit=99999");
         let queue = QueueName::new("mail").ok();
         assert_eq!(

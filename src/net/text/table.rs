@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn values_cannot_forge_lines_or_colours() {
+    fn values_cannot_inject_lines_or_colours() {
         assert_eq!(
             pairs(&[("a", "x\nOK".into()), ("b", "two words".into())]),
             "a=x.OK\nb=\"two words\"\n"

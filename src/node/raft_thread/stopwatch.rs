@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn maximum_includes_work_but_neither_waiting_nor_work_between_turns() {
+    fn stopwatch_counts_only_work_within_a_turn() {
         let metrics = Metrics::default();
         after_turn(&metrics, || {});
         burn_cpu();

@@ -459,7 +459,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_doubles_to_its_longest_and_grows_by_a_quarter_at_most() {
+    fn backoff_doubles_up_to_its_cap_with_bounded_jitter() {
         let options = Options { backoff_ms: 100, backoff_max_ms: 1000, ..Options::default() };
         let pause = |failed, draw| backoff_ms(&options, failed, JobId([draw; 16]), None);
         for (failed, least) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (90, 1000)] {

@@ -232,7 +232,7 @@ mod tests {
     use crate::types::Level;
 
     #[test]
-    fn steps_are_bounded() {
+    fn clock_offset_history_is_bounded() {
         let mut rig = Rig::with_round_trips(Level::RESILIENCE);
         rig.submit_commands([1]);
         rig.cancel(1);

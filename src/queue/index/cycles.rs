@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_looks_up_each_job_that_waits_once() {
+    fn cycle_check_looks_up_each_dependent_once_per_entry() {
         let mut rig = Rig::new().unchecked();
         let waiting = (10..3_010).map(|number| job(number, None, &[1]));
         let jobs =

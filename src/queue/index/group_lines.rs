@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_jobs_gives_the_same_lines_as_never_adding_them() {
+    fn removing_a_job_equals_never_adding_it() {
         for set in 0..64 {
             let is_kept = |number: &u8| set >> number & 1 == 1;
             let mut lines = lines_of((0..6).rev());

@@ -132,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn skyline_is_short_and_hides_every_point(
+        fn skyline_is_bounded_and_dominates_every_point(
             amounts in prop::collection::vec((0..40_u64, 0..40_u64), 1..200),
         ) {
             // No point hides another, so long lists need merges.

@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_below_one_are_counted_leaf_by_leaf() {
+    fn count_below_is_exact_or_a_lower_bound() {
         let mut rng = Rng(3);
         let mut map = Ordered::new();
         (0..20_000).for_each(|_| _ = map.insert(rng.below(1 << 20), 0));
@@ -707,7 +707,7 @@ mod tests {
 
     /// Compares random changes with `BTreeMap`, and checks that earlier clones are unaffected.
     #[test]
-    fn changes_are_those_of_another_map_and_clones_stay() {
+    fn random_changes_match_btree_map_and_leave_clones_unchanged() {
         let mut rng = Rng(7);
         for span in [10, 300, 20_000, 1 << 30] {
             let (mut map, mut model) = (Ordered::new(), BTreeMap::new());
@@ -752,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn ascending_keys_fill_their_nodes_and_a_line_emptied_from_its_front_keeps_none() {
+    fn ascending_inserts_fill_nodes_and_removals_free_them() {
         let mut map = Ordered::new();
         (0..100_000).for_each(|key| _ = map.insert(key, key));
         assert!(map.check() < 100_000 / WIDTH + 100_000 / WIDTH / WIDTH + 4);
@@ -765,7 +765,7 @@ mod tests {
     }
 
     #[test]
-    fn sparse_removals_leave_no_narrow_nodes_behind() {
+    fn removals_merge_underfull_nodes() {
         let mut map = Ordered::new();
         (0..100_000).for_each(|key| _ = map.insert(key, key));
         (0..100_000).filter(|key| key % 100 != 0).for_each(|key| _ = map.remove(&key));

@@ -711,7 +711,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_take_little_more_than_their_bytes() {
+    fn job_record_struct_is_small() {
         // A group of the smallest jobs, about 60 bytes each, must decode within the memory
         // allowance for lists (see `msgpack::unpack`).
         assert!(size_of::<JobRecord<'_>>() <= 256, "{}", size_of::<JobRecord<'_>>());

@@ -49,7 +49,7 @@ fn has_failed(job: Option<&Job>) -> bool {
 }
 
 #[test]
-fn delay_and_ttl_keep_their_length() {
+fn clock_offset_does_not_change_delay_or_ttl() {
     for offset_ms in [YEAR.cast_signed(), -YEAR.cast_signed()] {
         let options = Options { delay_ms: Some(HOUR), ttl_ms: Some(5000), ..Options::default() };
         let mut rig = with_job(options);
@@ -62,7 +62,7 @@ fn delay_and_ttl_keep_their_length() {
 }
 
 #[test]
-fn date_follows_the_wall_clock_and_starts_the_ttl() {
+fn start_time_follows_the_wall_clock_and_starts_the_ttl() {
     for (offset_ms, wait_ms) in [(HOUR.cast_signed(), HOUR), (-HOUR.cast_signed(), 3 * HOUR)] {
         let at_ms = Some(Millis(START + 2 * HOUR));
         let mut rig = with_job(Options { at_ms, ttl_ms: Some(5000), ..Options::default() });
@@ -75,7 +75,7 @@ fn date_follows_the_wall_clock_and_starts_the_ttl() {
 }
 
 #[test]
-fn entry_that_sets_the_time_back_releases_no_date() {
+fn setting_the_clock_back_does_not_release_a_scheduled_job() {
     let mut rig = with_job(Options { at_ms: Some(Millis(START + HOUR)), ..Options::default() });
     let back = ClockChange::Offset(-YEAR.cast_signed());
     rig.apply_after(YEAR, Command::ChangeClock(back));
@@ -83,7 +83,7 @@ fn entry_that_sets_the_time_back_releases_no_date() {
 }
 
 #[test]
-fn step_forward_and_back_purges_nothing() {
+fn clock_jump_forward_and_back_purges_nothing() {
     let mut rig = with_finished_job();
     set_offset(&mut rig, YEAR.cast_signed());
     rig.advance_clock(1000);
@@ -92,7 +92,7 @@ fn step_forward_and_back_purges_nothing() {
 }
 
 #[test]
-fn job_that_finished_while_time_was_ahead_is_not_kept_for_longer() {
+fn clock_running_ahead_does_not_extend_retention() {
     let mut rig = with_job(Options::default());
     set_offset(&mut rig, YEAR.cast_signed());
     rig.cancel(1);
@@ -101,7 +101,7 @@ fn job_that_finished_while_time_was_ahead_is_not_kept_for_longer() {
 }
 
 #[test]
-fn boot_with_a_wrong_clock_purges_nothing_if_it_is_corrected_in_time() {
+fn wrong_boot_clock_purges_nothing_if_corrected_in_time() {
     let mut rig = with_finished_job();
     rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(5000)));
     assert_after_exactly(&mut rig.clone(), 5001, |job| job.is_none());
@@ -110,7 +110,7 @@ fn boot_with_a_wrong_clock_purges_nothing_if_it_is_corrected_in_time() {
 }
 
 #[test]
-fn limit_on_the_count_applies_while_ages_are_ignored() {
+fn count_limit_applies_while_age_limits_are_suspended() {
     let mut rig = with_finished_job();
     rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(HOUR)));
     let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));

@@ -62,7 +62,7 @@ fn failure_commands(rig: &Rig) -> Vec<JobView> {
 }
 
 #[test]
-fn failure_command_escapes_the_ttl_and_the_queues_rules_from_level_8() {
+fn failure_command_bypasses_ttl_and_queue_rules_from_level_8() {
     let rate = QueueChange::Rate(Some(Rate { count: 1, per_ms: HOUR_MS }));
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for rule in [QueueChange::Limit(Some(1)), rate, QueueChange::Drain] {
@@ -96,7 +96,7 @@ fn pause_delays_failure_commands_and_late_ones_expire() {
 }
 
 #[test]
-fn failed_command_is_reported_until_it_succeeds() {
+fn failed_failure_command_is_reported_until_it_succeeds() {
     let mut rig = rig(Level::RESILIENCE, Options::default());
     for completed in [false, true] {
         let job = fire_next_slot(&mut rig, 10_000).unwrap();
@@ -113,7 +113,7 @@ fn failed_command_is_reported_until_it_succeeds() {
 }
 
 #[test]
-fn third_refused_slot_reports_a_stall_once_from_level_8() {
+fn third_rejected_slot_reports_a_stall_once_from_level_8() {
     for (level, reports) in [(Level::GROUPS, 0), (Level::RESILIENCE, 1)] {
         let mut rig = rig(level, unique_options());
         for earlier in [0, reports] {

@@ -116,7 +116,7 @@ fn repeated_proposals_fire_a_slot_once() {
 }
 
 #[test]
-fn slot_that_is_not_the_next_or_not_yet_there_is_passed_over() {
+fn early_or_out_of_order_slot_is_stale() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     rig.now = 10_999;
@@ -130,7 +130,7 @@ fn slot_that_is_not_the_next_or_not_yet_there_is_passed_over() {
 }
 
 #[test]
-fn recreated_cron_is_distinct() {
+fn recreated_cron_is_a_new_cron() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let created = rig.machine.crons().get(&name("c")).unwrap().created;
@@ -155,7 +155,7 @@ fn recreated_cron_is_distinct() {
 }
 
 #[test]
-fn slots_within_a_minute_are_on_time_and_later_ones_were_missed() {
+fn slot_is_missed_once_it_is_a_minute_late() {
     for (late, fires) in [(0, true), (ON_TIME_MS - 1, true), (ON_TIME_MS, false)] {
         let mut rig = Rig::new();
         add(&mut rig, cron("c", Missed::Skip), 11_000);
@@ -198,7 +198,7 @@ fn catch_up_is_bounded() {
 }
 
 #[test]
-fn paused_cron_fires_nothing_and_goes_on_without_what_it_missed() {
+fn paused_cron_does_not_fire_and_resumes_without_catching_up() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::All), 11_000);
     assert_eq!(
@@ -322,7 +322,7 @@ fn replace(rig: &mut Rig, cron: NewCron, next: u64) -> Outcome {
 }
 
 #[test]
-fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
+fn replaced_cron_keeps_its_pause_counters_and_due_slot() {
     let every = |length| NewCron { spec: format!("@every {length}"), ..cron("c", Missed::Once) };
     let replaced = |next: Option<u64>| {
         Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
@@ -358,7 +358,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
 }
 
 #[test]
-fn lost_slots_stay_in_the_note_from_their_level_on() {
+fn note_lists_missed_and_rejected_slots_from_the_corrections_level() {
     for (level, note) in [
         (Level::COMMANDS, "missed 1"),
         (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),

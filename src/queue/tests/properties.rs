@@ -460,7 +460,7 @@ proptest! {
     }
 
     #[test]
-    fn fences_strictly_rise_and_ended_jobs_never_change(ops in ops()) {
+    fn fences_strictly_increase_and_finished_jobs_never_change(ops in ops()) {
         let mut machine = Machine::new();
         let mut last = Fence(0);
         let mut ended: Vec<(JobId, Status)> = Vec::new();
@@ -506,7 +506,7 @@ proptest! {
     }
 
     #[test]
-    fn no_queue_runs_more_than_its_limit_or_begins_more_than_its_rate(ops in ops()) {
+    fn queues_never_exceed_their_limit_or_rate(ops in ops()) {
         let mut machine = Machine::new();
         // Job start times per queue since its rate limit was set.
         let mut begun: BTreeMap<QueueName, (Option<Rate>, Vec<u64>)> = BTreeMap::new();
@@ -545,7 +545,7 @@ proptest! {
     }
 
     #[test]
-    fn no_job_begins_before_those_that_it_waits_for(ops in ops()) {
+    fn no_job_starts_before_its_prerequisites(ops in ops()) {
         // Keyed by id and commit order, because ids are reused.
         let mut all: BTreeMap<JobId, Arc<Job>> = BTreeMap::new();
         let mut ended: BTreeSet<(JobId, u64)> = BTreeSet::new();
@@ -642,7 +642,7 @@ proptest! {
     }
 
     #[test]
-    fn replicas_are_equal_byte_by_byte(ops in ops()) {
+    fn replicas_are_byte_identical(ops in ops()) {
         let mut leader = Machine::new();
         let mut follower = Machine::new();
         run(&mut leader, &ops, &mut |leader, stamped, applied| {
@@ -662,7 +662,7 @@ proptest! {
     }
 
     #[test]
-    fn image_restores_the_same_machine_and_goes_on_alike(ops in ops(), cut in 0usize..80) {
+    fn restored_image_behaves_identically(ops in ops(), cut in 0usize..80) {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = Machine::new();
         run(&mut machine, before, &mut |_, _, _| {});
@@ -749,7 +749,7 @@ const EXPECTED_OUTCOMES: &[&str] = &[
 
 /// Checks the generator: every outcome that a client can receive must occur.
 #[test]
-fn generated_commands_reach_every_kind_of_answer() {
+fn generated_commands_cover_every_outcome() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();

@@ -61,7 +61,7 @@ fn bootstrap_requires_tokens_but_upgrade_does_not() {
 }
 
 #[test]
-fn tokens_are_added_once_and_gone_when_they_are_revoked() {
+fn adding_a_token_is_idempotent_and_revoking_removes_it() {
     let mut rig = Rig::new();
     let before = rig.machine.digest();
     assert_eq!(add(&mut rig, token("k7qm2xpa")), KeyOutcome::Changed);
@@ -125,7 +125,7 @@ fn entries_and_workers_record_their_token() {
 }
 
 #[test]
-fn revocations_are_remembered_from_their_level_on_and_survive_an_image() {
+fn revocations_persist_from_the_access_level() {
     for (level, added_again) in
         [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
     {
@@ -196,7 +196,7 @@ fn an_update_needs_the_rights_of_a_submit() {
 
 /// The leader cannot check a job that is in its log but not applied, so the state machine does.
 #[test]
-fn jobs_of_other_queues_do_not_exist_for_a_token() {
+fn scoped_token_cannot_see_jobs_of_other_queues() {
     let mut rig = Rig::at_level(Level::ACCESS);
     add(&mut rig, numbered_token(1));
     let with = |job, options| NewJob { options: Options::shared(options), ..job };

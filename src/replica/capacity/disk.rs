@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_that_is_being_written_has_taken_a_part_of_its_room() {
+    fn partly_written_snapshot_counts_towards_its_space() {
         assert!(!is_short(&disk(4 * GIB, 5 * GIB, 8 * GIB), 8 * GIB));
         assert!(is_short(&disk(4 * GIB, 4 * GIB, 8 * GIB), 8 * GIB));
     }
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_stop_while_the_snapshot_still_fits() {
+    fn output_storage_leaves_room_for_the_snapshot() {
         let (mut disk, mut stored) = (disk(500 * MIB, 0, 0), 0);
         while disk.room(usage(stored, stored)).unwrap().output_bytes >= MIB {
             stored += MIB;

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_an_eighth_within_bounds() {
+    fn reserve_is_an_eighth_of_the_limit_within_bounds() {
         let reserves =
             [16, 64, 512, 1024, 65_536].map(|it| cgroup_memory(it, 0).reserve_bytes() / MIB);
         assert_eq!(reserves, [12, 12, 64, 128, 128]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_between_samples_counts() {
+    fn growth_between_samples_counts_towards_the_limit() {
         let mut room = Room::default();
         room.look(cgroup_memory(512, 164), 100 * MIB);
         assert_eq!(room.short_of(150 * MIB), None);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_takes_jobs_again_as_it_empties_though_no_memory_is_given_back() {
+    fn shrinking_queue_accepts_jobs_although_memory_usage_stays_high() {
         let mut room = Room::default();
         room.look(cgroup_memory(512, 60), 300 * MIB);
         assert!(room.short_of(300 * MIB).is_some());

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn step_of_the_clock_does_not_shorten_an_attempt() {
+    fn clock_jump_does_not_shorten_an_attempt() {
         let mut deadlines = Deadlines::default();
         deadlines.observe(Millis(1000), Ticks(0));
         deadlines.observe(Millis(11_000), Ticks(1000));

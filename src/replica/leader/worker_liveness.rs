@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_adds_up_over_terms() {
+    fn heartbeat_silence_accumulates_across_terms() {
         let worker = WorkerId::new("w").unwrap();
         let silent = presumed_liveness(&worker, 1000).silent_workers(Ticks(1100));
         let mut next = presumed_liveness(&worker, 5000);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_that_missed_a_heartbeat_is_given_nothing_until_the_next() {
+    fn missed_heartbeat_suspends_assignments_until_the_next() {
         let (worker, start) = (WorkerId::new("w").unwrap(), Incarnation(7));
         let mut liveness = Liveness::default();
         assert!(!liveness.takes_jobs(&worker, start, Ticks(0)), "never heard");

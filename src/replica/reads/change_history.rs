@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn long_entry_is_cut_and_nothing_is_lost_or_doubled() {
+    fn large_entry_is_paged_without_gaps_or_duplicates() {
         let mut history = History::new(Index(0), 10 << 20);
         history.push(Index(1), Millis(1), changes(CHANGES_PER_ANSWER_MAX * 2 + 5));
         history.push(Index(2), Millis(1), changes(CHANGES_PER_ANSWER_MAX - 5));

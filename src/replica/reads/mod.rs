@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_for_two_jobs_ends_with_the_second() {
+    fn wait_for_two_jobs_ends_when_both_have_finished() {
         let mut lot = Lot::default();
         let (one, two) = (JobId([1; 16]), JobId([2; 16]));
         let parked = Parked::Jobs { ids: vec![two, one], open: [one, two].into() };
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_leave_confirmed_rounds_in_order_and_the_rest_stays() {
+    fn confirmed_heartbeats_are_taken_in_order_and_other_reads_remain() {
         let beat = |waiter| Read::Heartbeat {
             held: Vec::new(),
             waiter,
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unconfirmed_round_gives_its_reads_back() {
+    fn unconfirmed_round_returns_its_reads() {
         let mut rounds: Rounds<u32> = Rounds::default();
         let token = rounds.open(vec![Read::Ready], Ticks(0));
         assert_eq!(rounds.confirmed(token, None).len(), 1);

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn more_names_than_there_are_places_for_are_kept_whole() {
+    fn changes_round_trip_when_the_name_table_overflows() {
         let changes: Vec<Change> = (0..600)
             .map(|n: u16| Change {
                 job: Some(JobId([1; 16])),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn place_of_what_happened_is_its_number() {
+    fn change_kind_index_equals_its_discriminant() {
         for (at, what) in What::ALL.iter().enumerate() {
             assert_eq!(*what as usize, at);
             assert!(*what as u8 != RARE);

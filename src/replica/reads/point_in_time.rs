@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn image_without_the_entries_behind_it_is_dropped() {
+    fn image_is_dropped_when_its_following_entries_are_released() {
         let mut machine = Machine::new();
         let mut past = ImageHistory::new(&machine, 4 * STEP_BYTES_MIN / HISTORY_FACTOR);
         apply_until(&mut past, &mut machine, 10, STEP);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cron_that_waits_for_one_slot_too_long_is_found() {
+    fn overdue_cron_slot_is_detected() {
         let cron = |next| {
             let new = Arc::new(new_cron(name(true), &mut Rng::with_seed(1)));
             Arc::new(Cron { next_ms: next, ..Cron::new(new, Index(1), Millis(1)) })
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn good_slots_pass() {
+    fn valid_slots_pass() {
         let mut all = CronWatch::default();
         assert_eq!(
             check_fire(&mut all, 100_000, 102_000, submitted_slot(100_000), 100_005),

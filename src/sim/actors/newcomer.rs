@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_served_by_another_node_looks_where_the_one_before_was_served() {
+    fn client_served_by_a_new_node_reads_from_the_previous_one() {
         let (mut newcomer, mut now) = (Newcomer::new(1, 7, 3), 0);
         assert!(
             run_until_submit(&mut newcomer, &mut now, NodeId(1)).is_none(),

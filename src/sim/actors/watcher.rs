@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_repetition_and_difference_are_found() {
+    fn missing_duplicate_and_changed_events_are_detected() {
         let whole = || {
             vec![
                 event(position_at(5, 2), 1, What::Failed),

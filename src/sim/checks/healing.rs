@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_takes_an_entry_made_after_the_question_and_committed() {
+    fn healing_response_needs_a_newer_committed_entry() {
         assert!(
             with_pending_request()
                 .check_outgoing(LEADER, HEALING_NODE, &response(4), (Index(9), Term(5)))
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn healed_node_has_reached_its_goal_and_spent_its_vote() {
+    fn healed_node_must_reach_its_goal_and_not_vote_again() {
         let mut questions = with_pending_request();
         assert!(
             questions.check_healed(HEALING_NODE, &disk(9, new_hard_state(6, None))).is_err(),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn healing_node_does_not_count() {
+    fn healing_node_must_not_vote_or_acknowledge_normally() {
         let outcome = AppendOutcome::Accepted { match_index: Index(1) };
         let reply = |healing| Message::AppendReply {
             term: Term(5),

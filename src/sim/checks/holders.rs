@@ -90,7 +90,7 @@ mod tests {
     const JOB: JobId = JobId([1; 16]);
 
     #[test]
-    fn two_workers_that_are_awake_never_run_one_job() {
+    fn job_running_on_two_workers_is_detected() {
         let mut holders = Holders::default();
         assert_eq!(holders.begin(1, JOB, Fence(10)), Ok(()));
         let fault = holders.begin(2, JOB, Fence(20)).unwrap_err();
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn job_is_free_once_its_worker_ends_it_or_stands_still() {
+    fn job_is_free_once_its_worker_finishes_or_freezes() {
         let mut holders = Holders::default();
         holders.begin(1, JOB, Fence(10)).unwrap();
         holders.leave(2, JOB);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn no_token_is_begun_twice() {
+    fn starting_a_fence_twice_is_detected() {
         let mut holders = Holders::default();
         holders.begin(1, JOB, Fence(10)).unwrap();
         holders.leave(1, JOB);

@@ -633,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_waited_longer_and_is_passed_over_is_found() {
+    fn skipping_an_older_job_is_detected() {
         assert!(assign(&mut reference(), &[2], 4).unwrap_err().contains("waited longer"));
         assert!(assign(&mut reference(), &[1, 3], 4).unwrap_err().contains("waited longer"));
         assert_eq!(assign(&mut reference(), &[1, 2], 4), Ok(()));
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_the_leader_did_not_know_to_wait_is_not_passed_over() {
+    fn skipping_an_unknown_or_proposed_job_is_allowed() {
         assert_eq!(assign(&mut reference(), &[2], 1), Ok(()));
         let mut reference = reference();
         reference.last_assignment_index.insert(id(1), Index(5));
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn part_of_a_batch_is_found() {
+    fn partial_atomic_batch_is_detected() {
         let job = |number| {
             NewJob::plain(id(number), QueueName::default(), Body::Command(vec!["true".into()]))
         };
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_rise() {
+    fn decreasing_fence_is_detected() {
         let mut reference = reference();
         reference.newest_fence = Fence::new(Index(5), 0);
         assert!(

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changed_past_is_found() {
+    fn inconsistent_historical_read_is_detected() {
         let mut rereads = Rereads::default();
         let page = |more| Reply::Queues { queues: Vec::new(), more };
         let at = |index| Request::ReadAt {

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn record_is_a_line_that_reads_back() {
+    fn record_round_trips_through_a_json_line() {
         let seen = Seen { status: Status::Running, attempt: 1, fence: u64::MAX, result: 0 };
         let ops = [
             created_op(),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn former_try_of_a_cancellation_may_still_be_done() {
+    fn earlier_try_of_a_retried_cancel_may_apply_late() {
         let gone = |repeated| {
             let outcome = Some(Cancelled::NotFound);
             let seen = Seen { status: Status::Cancelled, attempt: 1, fence: 0, result: 0 };
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn assignment_precedes_its_observers() {
+    fn assignment_must_precede_reads_that_see_it() {
         let assigned = Op::Assigned { attempt: 1, fence: 4096 };
         let seen = Seen { status: Status::Running, attempt: 1, fence: 4096, result: 0 };
         let look = Op::Look { seen: Some(seen) };
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn undecided_history_is_a_fault() {
+    fn undecided_history_fails_the_check() {
         let records =
             [record(0, Some(1), created_op()), record(2, Some(3), Op::Look { seen: None })];
         let checked = check_jobs(&JobModel::default(), &records, 1);

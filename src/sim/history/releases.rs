@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn release_with_an_unknown_outcome_is_no_failure() {
+    fn release_with_an_unknown_outcome_cannot_fail_the_job() {
         let then = |op| is_legal(|_| Asks::default(), true, &[report(RELEASED, None), op]);
         assert!(then(read(Status::Running, 1, 0)));
         assert!(then(read(Status::Pending, 1, 0)));

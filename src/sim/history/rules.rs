@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn good_history_passes_whatever_became_of_the_unknown_submit() {
+    fn valid_history_passes_with_either_outcome_of_an_unknown_submit() {
         assert_eq!(verdict(&valid_history(), &[(ONE, ENDED)]), Ok(()));
         assert_eq!(verdict(&valid_history(), &[(ONE, ENDED), (TWO, ENDED)]), Ok(()));
     }
@@ -214,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn attempts_rise_with_tokens() {
+    fn attempt_numbers_must_increase_with_fences() {
         let mut records = valid_history();
         records.push(assign_record(ONE, 3, 15));
         assert_violation(&records, &[(ONE, ENDED)], "then attempt 2 under fence 20");
     }
 
     #[test]
-    fn report_counts_only_under_a_token_that_was_given() {
+    fn report_with_an_unassigned_fence_is_detected() {
         let outcome = Some(Reported::Applied);
         let mut records = valid_history();
         records.push(record(ONE, Op::Report { fence: 21, completed: true, result: 5, outcome }));

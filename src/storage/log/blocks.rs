@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn superseded_entries_are_forgotten_where_they_lay() {
+    fn overwritten_entries_are_removed_from_the_index() {
         let mut blocks = Blocks::default();
         blocks.append(Index(1), &[Term(1); 10], 0, 0, 100).unwrap();
         blocks.append(Index(5), &[Term(2); 2], 0, 100, 150).unwrap();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_refused() {
+    fn index_gap_is_rejected() {
         let mut blocks = Blocks::default();
         assert!(blocks.append(Index(2), &[Term(1)], 0, 0, 10).is_err());
         blocks.reset(Index(7));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn released_segments_take_their_runs_along() {
+    fn releasing_segments_drops_their_term_runs() {
         let mut blocks = Blocks::default();
         blocks.append(Index(1), &[Term(1); 3], 0, 0, 10).unwrap();
         blocks.append(Index(4), &[Term(2); 3], 1, 0, 10).unwrap();

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_lets_go_of_what_its_own_entry_has() {
+    fn payload_is_evicted_only_if_its_entry_is_in_the_log() {
         let shelves = Shelves::by(|_segment| Arc::new(Empty));
         let mut payloads = Payloads::default();
         let large =

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn mistake_is_located_without_parsing_the_earlier_jobs_again() {
+    fn error_is_located_without_reparsing_earlier_jobs() {
         type Jobs = BTreeMap<String, Vec<Counted>>;
         let valid = "{\"\u{e9}\": 0,\n \"number\": 1}, ".repeat(100);
         for last in [r#"{"number": -1}"#, r#"{"number": 1, "number": 1}, {}"#, "7"] {

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_find_their_rows() {
+    fn paths_match_their_routes() {
         let named = |route, path| matches(route, path).map(|named| named.join(","));
         assert_eq!(named("jobs", "jobs"), Some(String::new()));
         assert_eq!(named("jobs/{id}/why", "jobs/0192/why"), Some("0192".into()));

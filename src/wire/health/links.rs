@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn linked_set_is_as_large_as_any() {
+    fn largest_linked_set_matches_brute_force() {
         let voters = [1, 2, 3, 4, 5].map(NodeId);
         let pairs: Vec<_> = (1..=5).flat_map(|a| (1..a).map(move |b| (a, b))).collect();
         for mask in 0..1_u32 << pairs.len() {

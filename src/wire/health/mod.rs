@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_are_requested_and_returned_in_the_frames_of_a_status() {
+    fn health_request_reuses_the_cluster_status_frames() {
         let request = Request::GetHealth { local: true };
         assert_eq!(
             request.to_frame(1).kind,

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn condition_survives_the_wire_and_no_truncated_one_is_accepted() {
+    fn condition_round_trips_and_truncation_is_rejected() {
         let disk = Some(DiskRoom { free_bytes: u64::MAX, ..DiskRoom::default() });
         let links = Some(Links {
             unheard: vec![NodeId(2), NodeId(3)],

@@ -264,7 +264,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_command_leaves_tasks_for_every_other_slot(
+        fn one_command_cannot_exhaust_the_pids_of_other_slots(
             shared in 0..=(4_u64 << 20),
             slots in 1..=4096_u32,
             taken in 1..=4096_u32,

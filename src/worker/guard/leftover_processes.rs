@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_does_not_use_up_the_time_to_finish() {
+    fn guard_pause_does_not_count_towards_the_linger_time() {
         let mut now = Moment(0);
         let mut stopwatch = Stopwatch::start(now);
         let mut read_after = |interval| {

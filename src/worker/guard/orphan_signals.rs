@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn death_counts_only_with_a_signal_that_may_have_arrived_at_that_time() {
+    fn orphan_death_counts_only_with_a_simultaneous_guard_signal() {
         for (earliest_ms, shared) in [(0, Some(15)), (1250, Some(15)), (1251, None)] {
             let mut signals = OrphanSignals::default();
             signals.orphan_killed(15, Moment(1000));

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn ring_of_any_pushes_has_the_last_bytes_within_its_bound() {
+    fn ring_keeps_the_newest_bytes_within_its_bound() {
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..50 {
             let mut ring = ring(&[]);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn rings_share_a_total_and_give_it_back() {
+    fn rings_share_a_budget_and_release_it() {
         let taken = ReservedBytes::default();
         let full = LIVE_OUTPUT_TOTAL_BYTES / (LIVE_OUTPUT_BYTES - OUTPUT_BYTES_MAX);
         let bytes = vec![b'a'; LIVE_OUTPUT_BYTES];
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn unread_output_and_other_jobs_are_unknown() {
+    fn closed_output_and_output_of_other_jobs_are_unknown() {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1).push(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn result_that_fits_keeps_its_bytes_whatever_stderr_has() {
+    fn stderr_never_truncates_a_result_that_fits() {
         let noise = b"noise\n".repeat(50_000);
         for len in [
             0,
@@ -281,14 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn failure_keeps_its_message_behind_a_full_stdout() {
+    fn failure_keeps_stderr_despite_a_full_stdout() {
         let kept =
             excerpt_of(false, &[(Stdout, &[b'a'; OUTPUT_BYTES_MAX]), (Stderr, b"no space\n")]);
         assert!(kept.output.ends_with(b"aaano space\n"));
     }
 
     #[test]
-    fn overwritten_text_takes_no_room_but_binary_output_is_not_overwritten() {
+    fn carriage_return_overwrites_text_but_not_binary_output() {
         let bar = b"working\r".repeat(100_000);
         let drawn =
             excerpt_of(true, &[(Stdout, b"first\r\n"), (Stdout, &bar), (Stdout, b"done\n")]);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_line_is_cut_between_characters_and_the_gap_is_counted() {
+    fn endless_line_is_truncated_at_a_character_boundary_with_a_notice() {
         for lead in ["", "a", "ab"] {
             let line = format!("{lead}{}{lead}", "€".repeat(50_000));
             let kept = excerpt_of(true, &[(Stdout, line.as_bytes())]);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn numbered_lines_stay_whole_in_order_and_on_their_stream() {
+    fn lines_stay_intact_ordered_and_on_their_stream() {
         let mut rng = fastrand::Rng::with_seed(5);
         for _ in 0..60 {
             let (count, share) = (1 << rng.u32(..16), rng.u8(..));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_stay_within_the_bounds() {
+    fn excerpt_of_arbitrary_bytes_is_bounded() {
         let mut rng = fastrand::Rng::with_seed(6);
         let words: [&[u8]; 7] = [b"a", b"\r", b"\n", b"ab\r", b"a\r\n", b"\x80", b"line\n"];
         for _ in 0..200 {

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_dealt_out_to_the_turns_and_none_is_lost() {
+    fn interleaving_follows_write_order_and_loses_no_line() {
         for (out, err, turns, all) in [
             ("a|c|", "B|", "oeo", "a|B|c|"),
             ("a|b|", "C|D|", "eo", "C|D|a|b|"),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_take_turns_keep_their_order_however_late_they_are_read() {
+    fn alternating_lines_keep_their_order_when_read_late() {
         let (mut pipes, stdout, stderr) = Pipes::open().unwrap();
         let lines: Vec<_> = (0..3000).map(|number| format!("{number}\n").into_bytes()).collect();
         for (line, pipe) in lines.iter().zip([stderr, stdout].iter().cycle()) {

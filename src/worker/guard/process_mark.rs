@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_is_read_among_the_other_limits() {
+    fn mark_is_parsed_from_proc_limits() {
         let guard = guard_number("00000000000000ff");
         let text =
             format!("Max locked memory   7   8   bytes\nMax file locks   8193   {guard}   locks\n");
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn number_of_any_guard_is_above_every_fence_and_a_limit() {
+    fn guard_number_is_a_valid_limit_above_every_fence() {
         for name in ["", "no number", "0000000000000000", "ffffffffffffffff"] {
             assert!((1 << 63..u64::MAX).contains(&guard_number(name)), "{name:?}");
         }

@@ -648,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn command_taken_while_it_is_started_has_its_grace() {
+    fn command_stopped_while_starting_gets_its_grace_period() {
         let signal = stop_while_starting(|table, kill_at| {
             assert_eq!(table.kill_due(Moment::now()), Some(kill_at));
         });
@@ -656,7 +656,7 @@ mod tests {
     }
 
     #[test]
-    fn command_taken_while_it_is_started_is_killed_once_its_grace_is_over() {
+    fn command_stopped_while_starting_is_killed_after_its_grace_period() {
         let late = stop_while_starting(|table, kill_at| {
             assert_eq!(table.kill_due(kill_at), None);
         });
@@ -678,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn command_takes_too_long_only_from_when_it_runs() {
+    fn timeout_starts_when_the_command_runs() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
         assert!(table.open(fence, None));
         let late = Moment::now().after(Duration::from_secs(600));
@@ -690,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn order_with_a_shorter_grace_brings_the_kill_forward_and_never_back() {
+    fn kill_deadline_only_moves_earlier() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
         assert!(table.open(fence, None));
         let now = Moment::now();

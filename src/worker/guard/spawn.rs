@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn program_is_searched_for_as_the_c_library_does() {
+    fn path_search_matches_libc() {
         let long = "x/".repeat(PATH_BYTES_MAX / 2);
         for (program, path, errno) in [
             ("sh", "/no/such/dir:/etc/passwd:/bin/", None),

@@ -164,7 +164,7 @@ fn nothing_is_written_into_the_disk_reserve() {
 }
 
 #[test]
-fn other_files_are_not_output() {
+fn unrelated_file_names_are_not_segments() {
     let name = format!("{JOB}.12.4096.log");
     assert_eq!(Segment::parse(&name), Some(Segment { fence: Fence(12), job: JOB, offset: 4096 }));
     for name in ["app.1.log".into(), format!("{JOB}.12.0.log"), format!("{JOB}.1.2.3.log")] {

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_outlasts_a_reboot_only_on_the_same_host_that_is_never_cloned() {
+    fn secret_survives_a_reboot_only_on_the_same_never_cloned_host() {
         let dir = std::env::temp_dir().join(format!("raftq-reboot-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let origin =

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn job_is_apart_until_it_has_outlived_the_attempts_before() {
+    fn probation_lasts_longer_than_earlier_attempts() {
         let now = Moment(100_000);
         let of = |count, longest_ms, last_begun| {
             Probation::for_job(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)

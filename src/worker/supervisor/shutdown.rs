@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn no_job_can_lengthen_a_limited_stop_and_asking_for_more_never_gives_less() {
+    fn kill_after_is_monotonic_and_bounded_by_the_stop_limit() {
         for overrun_ms in [0, 5000] {
             for grace_ms in [0, 100, 1000, 5000, 5600, 10_000, 600_000] {
                 let mut previous_ms = 0;

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_signals_that_ask_for_an_end_are_requests() {
+    fn only_termination_signals_count_as_stop_requests() {
         for (exit_code, error, asked) in [
             (None, "killed by signal 15 (SIGTERM)", true),
             (None, "killed by signal 2 (SIGINT)", true),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn any_failure_beside_a_signalled_guard_may_be_a_cleanup() {
+    fn failure_soon_after_a_guard_signal_is_attributed_to_it() {
         let mut signalled = GuardSignals::default();
         let (now, tidied) = (Moment(10_000), failed_verdict(Some(1), "exited with code 1"));
         assert!(!signalled.explains_failure(&tidied, true, now));

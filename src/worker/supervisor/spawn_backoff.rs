@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_counts_once_for_all_that_fail_together_and_doubles_until_something_begins() {
+    fn backoff_doubles_once_per_failure_burst_and_resets_on_success() {
         let (mut fitness, mut now) = (SpawnBackoff::default(), Moment(0));
         let mut pauses = Vec::new();
         for _ in 0..7 {

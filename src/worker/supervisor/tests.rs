@@ -114,14 +114,14 @@ fn time_of_action(
 }
 
 #[test]
-fn frozen_guard_is_killed_before_its_jobs_go_to_others_and_one_that_answers_is_not() {
+fn only_a_frozen_guard_is_killed_before_reassignment() {
     let kills = |action: &Action| matches!(action, Action::KillGuard);
     assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), 2450, kills), Some(2700));
     assert_eq!(time_of_action(&mut busy_worker(JobSource::Replica), u64::MAX, kills), None);
 }
 
 #[test]
-fn stop_without_a_leader_does_not_wait_for_a_cleanup_that_is_over() {
+fn leaderless_stop_does_not_wait_for_a_finished_cleanup() {
     let mut worker = busy_worker(JobSource::LongPoll);
     worker.attempts.values_mut().for_each(|it| it.kill_after_ms = Some(3_600_000));
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
@@ -154,7 +154,7 @@ fn frozen_guard_is_killed_only_when_its_leased_command_must_stop() {
 }
 
 #[test]
-fn worker_kills_an_expired_command_that_its_guard_does_not() {
+fn worker_kills_an_expired_command_if_its_guard_does_not() {
     let kills = |action: &Action| matches!(action, Action::KillCommands(_));
     assert_eq!(
         time_of_action(&mut with_leases(JobSource::Replica, &[LEASE]), 19_000, kills),
@@ -176,7 +176,7 @@ fn command_that_the_worker_killed_never_counts_as_completed() {
 }
 
 #[test]
-fn guard_learns_of_a_longer_lease_before_the_worker_gives_up() {
+fn guard_learns_of_a_longer_lease_before_kill_all() {
     let mut worker = busy_worker(JobSource::Replica);
     let tag = CallTag::Heartbeat { incarnation: Incarnation(1), sent: Moment(0), draining: false };
     let leases = vec![AttemptLease { fence: Fence(7), lease_ms: 30_000 }];
@@ -194,7 +194,7 @@ fn guard_learns_of_a_longer_lease_before_the_worker_gives_up() {
 }
 
 #[test]
-fn adopted_command_ignores_the_list_of_assignments_and_obeys_a_withdrawal() {
+fn adopted_command_is_stopped_only_by_a_withdrawal() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let now = Moment(5000);
     let (tag, _) = registration(&mut worker, now);
@@ -220,7 +220,7 @@ fn commands_of_a_dead_guard_are_not_kept() {
 }
 
 #[test]
-fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
+fn shutdown_saves_unstarted_and_interrupted_attempts_as_such() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Guard(Event::Started { fence: Fence(8), pid: 1 }), Moment(1));
     for fence in [Fence(7), Fence(8)] {
@@ -246,7 +246,7 @@ fn incarnation_that_registers_during_a_shutdown_is_saved() {
 }
 
 #[test]
-fn result_that_arises_during_a_shutdown_is_saved_at_once() {
+fn result_during_a_shutdown_is_saved_immediately() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
     assert_eq!(save(&mut worker, 1).unwrap().count(), 0);

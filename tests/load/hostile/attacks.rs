@@ -13,7 +13,9 @@ use raftq::wire::message::{Code, Filter, Reply, Request};
 use socket2::SockRef;
 
 use crate::support::mutator::Mutator;
-use crate::support::raw::{Guest, LONG, any_frame, dial, encoded, ends_within, now, opening};
+use crate::support::raw::{
+    LONG, RawConnection, any_frame, dial, encoded, ends_within, now, opening,
+};
 
 /// The handshake timeout, plus the time that the node needs to close the connection.
 const HANDSHAKE: Duration = Duration::from_secs(2 + 1 + 4);
@@ -37,19 +39,19 @@ const PER_CONNECTION: u32 = 64 * BATCH;
 
 /// Sends intact frames of every kind with invalid bodies. The node must reject each frame and keep
 /// the connection open. Returns the number of frames sent.
-pub(crate) fn nonsense(addr: &str, count: u32, seeds: &[Vec<u8>]) -> u32 {
+pub(crate) fn invalid_frames(addr: &str, count: u32, seeds: &[Vec<u8>]) -> u32 {
     let pool: Vec<&[u8]> = seeds.iter().map(Vec::as_slice).collect();
     let mut mutator = Mutator::new(addr, &pool);
     let mut number = 0;
     while number < count {
-        let mut guest = Guest::client(addr);
+        let mut guest = RawConnection::client(addr);
         let end = count.min(number + PER_CONNECTION);
         while number < end {
             let mut bytes = Vec::new();
             let mut answers = 0;
             let last = end.min(number + BATCH);
             for corr in number..last {
-                answers += u32::from(one_nonsense(&mut mutator, corr, &mut bytes));
+                answers += u32::from(append_invalid_frame(&mut mutator, corr, &mut bytes));
             }
             number = last;
             guest.stream.write_all(&bytes).expect("the node reads");
@@ -68,7 +70,7 @@ pub(crate) fn nonsense(addr: &str, count: u32, seeds: &[Vec<u8>]) -> u32 {
 
 /// Appends an invalid request, and returns whether the node will respond to it. Mutations that are
 /// still valid requests are skipped.
-fn one_nonsense(mutator: &mut Mutator<'_>, corr: u32, bytes: &mut Vec<u8>) -> bool {
+fn append_invalid_frame(mutator: &mut Mutator<'_>, corr: u32, bytes: &mut Vec<u8>) -> bool {
     let kinds = u32::try_from(kind::ALL.len()).expect("few");
     loop {
         let (_, body) = mutator.next();
@@ -91,7 +93,7 @@ fn one_nonsense(mutator: &mut Mutator<'_>, corr: u32, bytes: &mut Vec<u8>) -> bo
 }
 
 /// Opens `count` connections with `open`, and waits until the node has closed them all.
-fn closed_in_time(
+fn assert_closed_in_time(
     what: &str,
     count: u32,
     patience: Duration,
@@ -110,7 +112,7 @@ fn closed_in_time(
 
 /// Sends invalid framing before and after each step of a handshake.
 pub(crate) fn broken_streams(addr: &str, count: u32) -> u32 {
-    closed_in_time("a broken stream", count, HANDSHAKE, |number| {
+    assert_closed_in_time("a broken stream", count, HANDSHAKE, |number| {
         let hello = opening(&Hello::client("an attacker"));
         let ping = encoded(&Request::Ping.to_frame(9));
         let (mut broken, mut huge) = (ping.clone(), ping.clone());
@@ -146,7 +148,7 @@ pub(crate) fn broken_streams(addr: &str, count: u32) -> u32 {
 }
 
 /// The opening bytes of other protocols.
-const GREETINGS: [&[u8]; 16] = [
+const FOREIGN_PREAMBLES: [&[u8]; 16] = [
     b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     b"\x16\x03\x01\x00\xa5",
     b"SSH-2.0-OpenSSH_9.6\r\n",
@@ -167,9 +169,9 @@ const GREETINGS: [&[u8]; 16] = [
 
 /// Sends the greetings of other protocols, some followed by a megabyte of data.
 pub(crate) fn foreign_protocols(addr: &str, count: u32) -> u32 {
-    closed_in_time("another protocol", count, SILENCE, |number| {
+    assert_closed_in_time("another protocol", count, SILENCE, |number| {
         let mut stream = dial(addr);
-        let greeting = GREETINGS[number as usize % GREETINGS.len()];
+        let greeting = FOREIGN_PREAMBLES[number as usize % FOREIGN_PREAMBLES.len()];
         let mut bytes = greeting.to_vec();
         if number % 50 == 7 {
             bytes.resize(1 << 20, b'x');
@@ -181,7 +183,7 @@ pub(crate) fn foreign_protocols(addr: &str, count: u32) -> u32 {
 
 /// Sends nothing, or part of a hello, and waits to be closed. The node may keep a few connections
 /// that sent nothing and are still open in both directions, if they arrived after the crowd.
-pub(crate) fn silence(addr: &str, count: u32) -> u32 {
+pub(crate) fn silent_connections(addr: &str, count: u32) -> u32 {
     let hello = opening(&Hello::client("an attacker"));
     let since = now();
     let streams: Vec<TcpStream> = (0..count)
@@ -238,7 +240,7 @@ pub(crate) fn slow_senders(addr: &str, count: u32, patient: bool) -> u32 {
     for number in 0..count {
         match number % 3 {
             1 if patient => {
-                slow.push((Guest::client(addr).stream, &request, UNFINISHED));
+                slow.push((RawConnection::client(addr).stream, &request, UNFINISHED));
             }
             2 if patient => {
                 let line = b"status of everything, as slowly as it can be typed by anybody at all";
@@ -274,7 +276,7 @@ pub(crate) fn slow_senders(addr: &str, count: u32, patient: bool) -> u32 {
 /// overflow the kernel's buffers, so the node must disconnect each client after its write timeout.
 /// The test detects the disconnect without reading, which would unblock the node.
 pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -> u32 {
-    let cut_before = cut_off(addr);
+    let cut_before = disconnected_readers(addr);
     let lists =
         (0..8).map(|_| Request::ListJobs(Box::new(Filter { limit: 1000, ..Filter::default() })));
     let jobs = (0..3).flat_map(|_| large.iter().map(|id| Request::GetJob { id: *id }));
@@ -284,7 +286,7 @@ pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -
     let ping = encoded(&Request::Ping.to_frame(u32::MAX));
     let mut deaf: Vec<TcpStream> = (0..count)
         .map(|_| {
-            let stream = Guest::client(addr).stream;
+            let stream = RawConnection::client(addr).stream;
             SockRef::from(&stream).set_recv_buffer_size(16 << 10).expect("a small buffer");
             stream
         })
@@ -301,14 +303,14 @@ pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -
         });
         thread::sleep(Duration::from_millis(50));
     }
-    let cut = cut_off(addr) - cut_before;
+    let cut = disconnected_readers(addr) - cut_before;
     assert_eq!(cut, u64::from(count), "ended as slow readers, of {count}");
     count
 }
 
 /// Returns how many slow readers a node has disconnected. Retries while other attacks fill the
 /// node.
-fn cut_off(addr: &str) -> u64 {
+fn disconnected_readers(addr: &str) -> u64 {
     let since = now();
     loop {
         let mut stream = dial(addr);
@@ -325,8 +327,8 @@ fn cut_off(addr: &str) -> u64 {
 }
 
 /// Returns connections that complete the handshake and then stay idle, which is allowed.
-pub(crate) fn idlers(addr: &str, count: usize) -> Vec<TcpStream> {
-    (0..count).map(|_| Guest::client(addr).stream).collect()
+pub(crate) fn idle_connections(addr: &str, count: usize) -> Vec<TcpStream> {
+    (0..count).map(|_| RawConnection::client(addr).stream).collect()
 }
 
 /// Connects as a peer and sends invalid frames. The node at `addr` must close each connection.
@@ -352,9 +354,9 @@ pub(crate) fn bad_peers(
         }),
         ..Hello::client("raftq-node/0")
     };
-    closed_in_time("a bad peer", count, HANDSHAKE, |number| {
+    assert_closed_in_time("a bad peer", count, HANDSHAKE, |number| {
         let role = if number % 2 == 0 { Role::Raft } else { Role::Bulk };
-        let mut guest = Guest::new(addr, &peer(role));
+        let mut guest = RawConnection::new(addr, &peer(role));
         let kinds: Vec<u8> = kind::ALL.iter().map(|(kind, _)| *kind).collect();
         let kind = kinds[number as usize / 2 % kinds.len()];
         let body: &[u8] = match number % 5 {

@@ -21,8 +21,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::exclusive::{self, Group, Share};
 use crate::machine::Machine;
-use crate::support::harness::{Cluster, PATIENCE, until};
-use crate::support::raw::{Guest, now};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::support::raw::{RawConnection, now};
 use crate::support::tunnel;
 
 /// The allowed growth of a node's memory, in KiB. The allocator retains some of the memory used for
@@ -35,8 +35,8 @@ const GROWTH_IDLE_KB: u64 = 40;
 
 /// The growth allowed for a second set of idle connections, in KiB, in total and per connection. If
 /// the first set had leaked, each connection would need about 20 KiB more.
-const AGAIN_KB: u64 = 6 << 10;
-const AGAIN_IDLE_KB: u64 = 6;
+const REPEAT_GROWTH_KB: u64 = 6 << 10;
+const REPEAT_GROWTH_IDLE_KB: u64 = 6;
 
 /// The additional descriptors that a node may have open after the attacks.
 const GROWTH_DESCRIPTORS: usize = 4;
@@ -96,43 +96,46 @@ fn size(is_encrypted: bool) -> Size {
 
 /// The resource usage of a node.
 #[derive(Clone, Copy, Debug)]
-struct Holds {
+struct ResourceUsage {
     resident_kb: u64,
     descriptors: usize,
 }
 
-fn holds(pid: u32) -> Holds {
+fn resource_usage(pid: u32) -> ResourceUsage {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the node lives");
     let line = status.lines().find(|line| line.starts_with("VmRSS")).expect("a line of memory");
     let resident_kb = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).expect("the node lives").count();
-    Holds { resident_kb, descriptors }
+    ResourceUsage { resident_kb, descriptors }
 }
 
 /// Waits until a node's resource usage is back near its earlier level.
-fn until_given_back(pid: u32, before: &Holds, idle: usize) {
+fn wait_until_released(pid: u32, before: &ResourceUsage, idle: usize) {
     let since = now();
     let growth_kb = GROWTH_KB + GROWTH_IDLE_KB * u64::try_from(idle).unwrap();
     loop {
-        let after = holds(pid);
+        let after = resource_usage(pid);
         if after.resident_kb < before.resident_kb + growth_kb
             && after.descriptors <= before.descriptors + GROWTH_DESCRIPTORS
         {
             return;
         }
-        assert!(since.elapsed() < PATIENCE, "not given back within {PATIENCE:?}: {after:?}");
+        assert!(
+            since.elapsed() < WAIT_TIMEOUT,
+            "not given back within {WAIT_TIMEOUT:?}: {after:?}"
+        );
         thread::sleep(Duration::from_millis(100));
     }
 }
 
 /// The latencies and failures of the well-behaved clients.
 #[derive(Default)]
-struct Good {
+struct GoodClients {
     micros: Mutex<Vec<u64>>,
     failures: Mutex<Vec<String>>,
 }
 
-impl Good {
+impl GoodClients {
     /// Submits, reads and cancels jobs in a loop.
     fn work(&self, client: &Client, pause: Duration, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
@@ -196,9 +199,9 @@ fn fill(client: &Client) -> Vec<JobId> {
 }
 
 /// The addresses through which the attacks reach the nodes.
-struct Ways(Vec<String>);
+struct AttackAddrs(Vec<String>);
 
-impl Ways {
+impl AttackAddrs {
     /// Uses TLS tunnels if `ca` is given.
     fn to(cluster: &Cluster, ca: Option<&[u8]>) -> Self {
         let way = |id| match ca {
@@ -218,26 +221,26 @@ impl Ways {
 
 #[test]
 fn hostile_clients_harm_no_others_and_leak_nothing() {
-    harm_nobody(false);
+    check_attacks_are_harmless(false);
 }
 
 #[test]
 fn hostile_tls_clients_harm_no_others() {
-    harm_nobody(true);
+    check_attacks_are_harmless(true);
 }
 
-fn harm_nobody(is_encrypted: bool) {
+fn check_attacks_are_harmless(is_encrypted: bool) {
     let size = size(is_encrypted);
     let reserved = size.reserve_machine();
     // The two short tests together open about 4,000 descriptors.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
-    let machine = Machine::watched();
+    let machine = Machine::monitored();
     // Keep the history small, because its growth would look like a leak.
     let flags = ["--slots", "0", "--finished-keep", "200", "--history", "64KiB"];
     let cluster = Cluster::start_exactly("hostile", 3, &flags, is_encrypted);
     let ca = is_encrypted.then(|| fs::read(cluster.tls().join("ca.crt")).unwrap());
-    let ways = Ways::to(&cluster, ca.as_deref());
+    let ways = AttackAddrs::to(&cluster, ca.as_deref());
     let connect = || {
         let builder = Client::builder().seeds(cluster.addrs().split(','));
         match &ca {
@@ -249,7 +252,7 @@ fn harm_nobody(is_encrypted: bool) {
     };
     let client = connect();
     let large = fill(&client);
-    let (stop, good) = (AtomicBool::new(false), Good::default());
+    let (stop, good) = (AtomicBool::new(false), GoodClients::default());
     thread::scope(|scope| {
         let stopping = Stop(&stop);
         for _ in 0..2 {
@@ -267,32 +270,34 @@ fn harm_nobody(is_encrypted: bool) {
         let term_before = term();
         let leader = cluster.leader();
         let followers: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
-        let before: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
+        let before: Vec<ResourceUsage> =
+            cluster.ids().iter().map(|id| resource_usage(cluster.pid(*id))).collect();
         let attacked = attack(&cluster, &ways, leader, &followers, &size, &large);
         drop(stopping);
-        let peak: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
+        let peak: Vec<ResourceUsage> =
+            cluster.ids().iter().map(|id| resource_usage(cluster.pid(*id))).collect();
         let pid = cluster.pid(leader);
         let descriptors_max = before[leader - 1].descriptors + GROWTH_DESCRIPTORS;
-        let is_closed = || (holds(pid).descriptors <= descriptors_max).then_some(());
+        let is_closed = || (resource_usage(pid).descriptors <= descriptors_max).then_some(());
         let until_closed = || until("closed connections", is_closed);
         until_closed();
-        machine.elected_nobody(term() == term_before);
+        machine.had_no_election(term() == term_before);
         // The allocator returns memory only after several seconds. Other tests may run meanwhile.
         drop(reserved);
         for (id, before) in cluster.ids().into_iter().zip(&before) {
             let peak = peak[id - 1];
             println!("node {id}: {before:?} before, {peak:?} at the end of the attacks");
             let idle = if id == leader { size.idle } else { 0 };
-            until_given_back(cluster.pid(id), before, idle);
-            println!("node {id}: {:?} after", holds(cluster.pid(id)));
+            wait_until_released(cluster.pid(id), before, idle);
+            println!("node {id}: {:?} after", resource_usage(cluster.pid(id)));
         }
         let reserved = size.reserve_machine();
         // The tests that ran in the meantime must not excuse an election.
-        let machine = Machine::watched();
+        let machine = Machine::monitored();
         let term_before = term();
         let with_idle_connections = || {
-            let idle = attacks::idlers(ways.at(leader), size.idle);
-            let held = holds(pid);
+            let idle = attacks::idle_connections(ways.at(leader), size.idle);
+            let held = resource_usage(pid);
             println!("node {leader}: {held:?} with {} idle connections again", idle.len());
             drop(idle);
             until_closed();
@@ -300,12 +305,12 @@ fn harm_nobody(is_encrypted: bool) {
         };
         // New connections must reuse the memory of the earlier ones, even if the allocator kept it.
         let first = with_idle_connections();
-        until_given_back(pid, &before[leader - 1], size.idle);
+        wait_until_released(pid, &before[leader - 1], size.idle);
         let again = with_idle_connections();
-        machine.elected_nobody(term() == term_before);
+        machine.had_no_election(term() == term_before);
         drop(reserved);
-        until_given_back(pid, &before[leader - 1], size.idle);
-        let more_kb = AGAIN_KB + AGAIN_IDLE_KB * u64::try_from(size.idle).unwrap();
+        wait_until_released(pid, &before[leader - 1], size.idle);
+        let more_kb = REPEAT_GROWTH_KB + REPEAT_GROWTH_IDLE_KB * u64::try_from(size.idle).unwrap();
         assert!(again.resident_kb < first.resident_kb + more_kb, "{first:?}, then {again:?}");
         println!("{attacked}");
     });
@@ -319,7 +324,7 @@ fn harm_nobody(is_encrypted: bool) {
 /// Runs all attacks concurrently, and returns a summary of their counts.
 fn attack(
     cluster: &Cluster,
-    ways: &Ways,
+    ways: &AttackAddrs,
     leader: usize,
     followers: &[usize],
     size: &Size,
@@ -331,22 +336,22 @@ fn attack(
     // Followers exchange only votes, so impersonating one to the other does not disturb Raft.
     let from = u64::try_from(followers[1]).unwrap();
     let to = u64::try_from(followers[0]).unwrap();
-    let welcome = Guest::client(cluster.addr(followers[1])).welcome;
+    let welcome = RawConnection::client(cluster.addr(followers[1])).welcome;
     assert_eq!(welcome.node, NodeId(from));
     let half = size.frames / 2;
     thread::scope(|scope| {
         // This attack outlasts the others, so it starts before the idle connections are opened.
         let readers = scope.spawn(|| attacks::readers_that_never_read(at, size.readers, large));
-        let idle = attacks::idlers(at, size.idle);
+        let idle = attacks::idle_connections(at, size.idle);
         let runs = [
-            ("malformed frames", scope.spawn(|| attacks::nonsense(at, half, &bodies))),
+            ("malformed frames", scope.spawn(|| attacks::invalid_frames(at, half, &bodies))),
             (
                 "malformed frames to a follower",
-                scope.spawn(|| attacks::nonsense(other, half, &bodies)),
+                scope.spawn(|| attacks::invalid_frames(other, half, &bodies)),
             ),
             ("broken streams", scope.spawn(|| attacks::broken_streams(at, size.broken))),
             ("other protocols", scope.spawn(|| attacks::foreign_protocols(at, size.foreign))),
-            ("silent connections", scope.spawn(|| attacks::silence(at, size.silent))),
+            ("silent connections", scope.spawn(|| attacks::silent_connections(at, size.silent))),
             ("slow senders", scope.spawn(|| attacks::slow_senders(at, size.slow, size.is_full))),
             ("readers that never read", readers),
             (

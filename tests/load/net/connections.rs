@@ -21,7 +21,7 @@ fn resident_kb() -> u64 {
 }
 
 /// Returns how many connections the descriptor limit allows, up to `wanted`. Each needs two.
-fn affordable(wanted: usize) -> usize {
+fn connections_within_limit(wanted: usize) -> usize {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
     let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let soft: usize = line.split_whitespace().nth(3).unwrap().parse().unwrap_or(usize::MAX);
@@ -40,7 +40,7 @@ fn many_connections_cause_no_disruption_or_leak() {
         let mut good = Client::connect(node.addr);
         good.ping();
         let before = (descriptors(), resident_kb());
-        let count = affordable(10_000);
+        let count = connections_within_limit(10_000);
         let crowd: Vec<TcpStream> = (0..count).map(|_| connect(node.addr)).collect();
         good.ping();
         let open = || usize::try_from(node.metrics().connections_open.value()).unwrap();

@@ -43,7 +43,7 @@ const CLIENTS: u32 = 10;
 const REQUESTS: u32 = 80;
 
 #[test]
-fn clients_that_ask_for_everything_and_read_nothing_are_cut_off_and_cost_little() {
+fn non_reading_clients_are_disconnected_in_bounded_memory() {
     exclusive::process(exclusive::part, || {
         let patience = Patience { write: Duration::from_secs(2), ..Patience::default() };
         let node = Plan { patience, ..Plan::default() }.start();

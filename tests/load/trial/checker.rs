@@ -8,11 +8,11 @@ use raftq::types::{Fence, JobId, QueueName};
 
 /// The maximum time between a leader's choice of a job and the log entry for it, by the log's
 /// clock. The leader may not have seen jobs that became ready during that time.
-const CHOICE_MS_MAX: u64 = 1000;
+const ASSIGNMENT_DELAY_MS_MAX: u64 = 1000;
 
 /// A job's state according to the history.
 #[derive(Debug)]
-struct Known {
+struct JobState {
     queue: QueueName,
     priority: u8,
     /// The job's position in submit order.
@@ -25,12 +25,12 @@ struct Known {
 }
 
 /// The waiting jobs of one queue and priority, in submit order, with the time each became ready.
-type Line = BTreeMap<u64, (JobId, u64)>;
+type WaitingJobs = BTreeMap<u64, (JobId, u64)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    jobs: BTreeMap<JobId, Known>,
-    lines: BTreeMap<(QueueName, u8), Line>,
+    jobs: BTreeMap<JobId, JobState>,
+    lines: BTreeMap<(QueueName, u8), WaitingJobs>,
     running: BTreeMap<QueueName, BTreeSet<JobId>>,
     limits: BTreeMap<QueueName, usize>,
     last: Position,
@@ -76,14 +76,14 @@ impl Checker {
                 if event.change.held_ms.is_none() {
                     stand();
                 }
-                self.ends_run(event, id, &queue);
+                self.finish_attempt(event, id, &queue);
             }
             What::Completed | What::Failed | What::Cancelled => {
                 if let Some(former) = job.ended.replace(event.change.what) {
                     self.faults.push(format!("{}: job {id} had ended: {former:?}", event.position));
                 }
                 if event.change.fence.is_some() {
-                    self.ends_run(event, id, &queue);
+                    self.finish_attempt(event, id, &queue);
                 } else {
                     self.lines.entry(line).or_default().remove(&place);
                 }
@@ -113,7 +113,7 @@ impl Checker {
             line.insert(place, (id, event.now_ms.0));
         }
         let job =
-            Known { queue, priority, place, attempt: 1, fence: None, ended: None, failures: 0 };
+            JobState { queue, priority, place, attempt: 1, fence: None, ended: None, failures: 0 };
         if self.jobs.insert(id, job).is_some() {
             self.faults.push(format!("{}: job {id} was submitted twice", event.position));
         }
@@ -134,7 +134,7 @@ impl Checker {
         if waiting.remove(&job.place).is_none() {
             self.faults.push(format!("{at}: job {id} did not wait"));
         }
-        let known_by = event.now_ms.0.saturating_sub(CHOICE_MS_MAX);
+        let known_by = event.now_ms.0.saturating_sub(ASSIGNMENT_DELAY_MS_MAX);
         if let Some((_, (older, since))) =
             waiting.range(..job.place).find(|(_, (_, since))| *since < known_by)
         {
@@ -159,7 +159,7 @@ impl Checker {
         }
     }
 
-    fn ends_run(&mut self, event: &Event, id: JobId, queue: &QueueName) {
+    fn finish_attempt(&mut self, event: &Event, id: JobId, queue: &QueueName) {
         let was_running = self.running.entry(queue.clone()).or_default().remove(&id);
         let fence = self.jobs.get(&id).and_then(|job| job.fence);
         if !was_running || event.change.fence != fence {
@@ -169,7 +169,7 @@ impl Checker {
     }
 
     /// Returns a job's outcome, its last attempt, and the number of failures that workers reported.
-    pub(crate) fn end_of(&self, id: JobId) -> Option<(Option<What>, u32, u32)> {
+    pub(crate) fn outcome_of(&self, id: JobId) -> Option<(Option<What>, u32, u32)> {
         self.jobs.get(&id).map(|job| (job.ended, job.attempt, job.failures))
     }
 

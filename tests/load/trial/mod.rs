@@ -42,11 +42,11 @@ enum Expected {
     MaybeCancelled,
     Cancelled,
     /// The outcome of the submit is unknown.
-    MaybeTaken,
+    MaybeAccepted,
 }
 
 /// Returns a random job and its expected outcome.
-fn draw(rng: &mut fastrand::Rng) -> (JobId, Job, Expected) {
+fn random_job(rng: &mut fastrand::Rng) -> (JobId, Job, Expected) {
     let queue = format!("q{}", rng.usize(..QUEUES));
     let retries = rng.u32(0..3);
     let (payload, retries, expected) = match rng.u32(0..20) {
@@ -73,13 +73,13 @@ fn draw(rng: &mut fastrand::Rng) -> (JobId, Job, Expected) {
 
 /// Tracks running handlers, to check that no job runs twice concurrently.
 #[derive(Default)]
-struct Hands {
+struct HandlerTracker {
     held: Mutex<BTreeMap<JobId, Context>>,
     faults: Mutex<Vec<String>>,
     runs: AtomicU64,
 }
 
-impl Hands {
+impl HandlerTracker {
     fn handle(&self, context: &Context, payload: &[u8]) -> Result<&'static str, &'static str> {
         self.runs.fetch_add(1, Ordering::Relaxed);
         let former = self.held.lock().unwrap().insert(context.id(), context.clone());
@@ -106,7 +106,7 @@ impl Hands {
 fn work(
     seeds: &[String],
     name: String,
-    hands: &Arc<Hands>,
+    hands: &Arc<HandlerTracker>,
     stop: async_std::channel::Receiver<()>,
 ) {
     let client = raftq::client::client::Client::builder().seeds(seeds.to_vec()).build().unwrap();
@@ -134,7 +134,7 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
         client.change_queue(queue, QueueChange::Limit(Some(limit))).unwrap();
     }
 
-    let hands = Arc::new(Hands::default());
+    let hands = Arc::new(HandlerTracker::default());
     let (stop_workers, stopped) = async_std::channel::bounded::<()>(1);
     let workers: Vec<_> = (1..=WORKERS)
         .map(|n| {
@@ -168,7 +168,7 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
         kills += 1;
         std::thread::park_timeout(Duration::from_millis(300));
         cluster.spawn(leader);
-        cluster.wait_whole();
+        cluster.wait_connected();
     }
     let expected = submitter.join().unwrap();
     let mut left = u64::MAX;
@@ -189,7 +189,7 @@ fn mixed_jobs_preserve_invariants_across_failovers() {
 
     let mut checker = Checker::default();
     events.iter().for_each(|event| checker.take(event));
-    judge(&checker, &expected);
+    assert_outcomes(&checker, &expected);
     let faults = hands.faults.lock().unwrap();
     assert!(faults.is_empty(), "{} in two hands: {:?}", faults.len(), &faults[..1]);
     assert!(checker.limited > 0 && checker.queues() == QUEUES, "{checker:?}");
@@ -215,7 +215,7 @@ fn submit(client: &Client, jobs: usize) -> BTreeMap<JobId, Expected> {
     let mut expected = BTreeMap::new();
     let mut left = jobs;
     while left > 0 {
-        let batch: Vec<_> = (0..left.min(BATCH)).map(|_| draw(&mut rng)).collect();
+        let batch: Vec<_> = (0..left.min(BATCH)).map(|_| random_job(&mut rng)).collect();
         left -= batch.len();
         let results = client.submit_batch(batch.iter().map(|(_, job, _)| job.clone())).unwrap();
         for ((id, _, ends), result) in batch.iter().zip(results) {
@@ -223,30 +223,36 @@ fn submit(client: &Client, jobs: usize) -> BTreeMap<JobId, Expected> {
                 Ok(submitted) if submitted.id == *id => expected.insert(*id, *ends),
                 // Another job has the same unique key.
                 Ok(_) => None,
-                Err(refusal) if refusal.unknown => expected.insert(*id, Expected::MaybeTaken),
+                Err(refusal) if refusal.unknown => expected.insert(*id, Expected::MaybeAccepted),
                 Err(refusal) => panic!("{refusal}"),
             };
         }
         let victims: Vec<JobId> =
             batch.iter().map(|(id, ..)| *id).filter(|_| rng.u32(0..40) == 0).collect();
         let Ok(results) = client.cancel(&victims) else {
-            victims.iter().for_each(|id| _ = maybe(&mut expected, *id, Expected::MaybeCancelled));
+            victims
+                .iter()
+                .for_each(|id| _ = replace_expected(&mut expected, *id, Expected::MaybeCancelled));
             continue;
         };
         for (id, result) in victims.into_iter().zip(results) {
             if result == Ok(Status::Cancelled) {
-                maybe(&mut expected, id, Expected::Cancelled);
+                replace_expected(&mut expected, id, Expected::Cancelled);
             }
         }
     }
     expected
 }
 
-fn maybe(expected: &mut BTreeMap<JobId, Expected>, id: JobId, ends: Expected) -> Option<Expected> {
+fn replace_expected(
+    expected: &mut BTreeMap<JobId, Expected>,
+    id: JobId,
+    ends: Expected,
+) -> Option<Expected> {
     expected.get_mut(&id).map(|place| std::mem::replace(place, ends))
 }
 
-fn judge(checker: &Checker, expected: &BTreeMap<JobId, Expected>) {
+fn assert_outcomes(checker: &Checker, expected: &BTreeMap<JobId, Expected>) {
     assert!(
         checker.faults.is_empty(),
         "{} faults, the first: {:#?}",
@@ -256,8 +262,8 @@ fn judge(checker: &Checker, expected: &BTreeMap<JobId, Expected>) {
     let (submitted, open) = checker.open();
     assert!(open.is_empty(), "{} have not ended: {:?}", open.len(), &open[..1]);
     for (id, ends) in expected {
-        let Some((ended, _, failures)) = checker.end_of(*id) else {
-            assert_eq!(*ends, Expected::MaybeTaken, "job {id} was acknowledged, and never was");
+        let Some((ended, _, failures)) = checker.outcome_of(*id) else {
+            assert_eq!(*ends, Expected::MaybeAccepted, "job {id} was acknowledged, and never was");
             continue;
         };
         let ended = ended.unwrap();
@@ -267,7 +273,7 @@ fn judge(checker: &Checker, expected: &BTreeMap<JobId, Expected>) {
                 assert_eq!((ended, failures), (What::Failed, *retries), "job {id}");
             }
             Expected::Cancelled => assert_eq!(ended, What::Cancelled, "job {id}"),
-            Expected::MaybeCancelled | Expected::MaybeTaken => {}
+            Expected::MaybeCancelled | Expected::MaybeAccepted => {}
         }
     }
     assert!(submitted <= expected.len(), "{submitted} of {} were made", expected.len());

@@ -16,7 +16,7 @@ fn innermost(words: &str) -> ArgMatches {
 }
 
 #[test]
-fn embedded_types_accept_the_arguments_that_they_have_no_field_for() {
+fn embeddable_argument_types_accept_newer_flags() {
     let cases = [
         ("logs abcd --full", "full", "true"),
         ("result abcd --partial", "partial", "true"),

@@ -14,9 +14,9 @@ use serde_json::json;
 use crate::size::sample_or_full;
 
 /// A reader that returns one byte at a time.
-struct Drip<'a>(&'a [u8]);
+struct ByteByByte<'a>(&'a [u8]);
 
-impl Read for Drip<'_> {
+impl Read for ByteByByte<'_> {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         self.0.by_ref().take(1).read(into)
     }
@@ -33,7 +33,7 @@ fn jobs_of(form: &Form, source: impl Read) -> Result<Vec<NewJob>, String> {
 
 fn jobs(form: &Form, file: impl AsRef<[u8]>) -> Result<Vec<NewJob>, String> {
     let whole = jobs_of(form, file.as_ref());
-    assert_eq!(jobs_of(form, Drip(file.as_ref())), whole);
+    assert_eq!(jobs_of(form, ByteByByte(file.as_ref())), whole);
     whole
 }
 
@@ -58,7 +58,7 @@ fn csv(command: &[&str]) -> Form {
 }
 
 /// Returns the text with every combination of line ending and encoding.
-fn saved_again(text: &str) -> Vec<Vec<u8>> {
+fn all_encodings(text: &str) -> Vec<Vec<u8>> {
     let encoded = |text: String| {
         let marked = format!("\u{feff}{text}");
         let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
@@ -68,7 +68,7 @@ fn saved_again(text: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn pandas_writes_fractions_and_nulls() {
+fn pandas_floats_and_nulls_are_accepted() {
     let written = r#"{"command":["\/bin\/sleep",5],"retries":3.0,"priority":"7.0","ok-codes":[0.0,1.0],"payload":null,"wait":null}"#;
     let meant = r#"{"command":["/bin/sleep","5"],"retries":3,"priority":7,"ok-codes":"0,1"}"#;
     assert_eq!(jobs(&Form::Json, written).unwrap(), jobs(&Form::Json, meant).unwrap());
@@ -78,7 +78,7 @@ fn pandas_writes_fractions_and_nulls() {
 }
 
 #[test]
-fn json_dump_writes_one_array_on_one_line() {
+fn single_line_json_array_is_accepted() {
     assert_eq!(
         words(&Form::Json, r#"[{"command": "./a"}, {"command": ["b", "}]"]}]"#),
         [vec!["./a"], vec!["b", "}]"]]
@@ -94,7 +94,7 @@ fn json_dump_writes_one_array_on_one_line() {
 }
 
 #[test]
-fn webhook_dump_has_objects_as_payloads() {
+fn json_object_payloads_are_kept_verbatim() {
     let payload = r#"{"z": 12345678901234567890123, "a": [1.10, "é"]}"#;
     assert_eq!(
         words(&Form::Json, format!(r#"{{"retries":1,"payload": {payload} ,"queue":"q"}}"#)),
@@ -110,13 +110,13 @@ fn webhook_dump_has_objects_as_payloads() {
 }
 
 #[test]
-fn text_pasted_from_a_chat_has_a_fence_comments_and_commas() {
+fn code_fences_comments_and_trailing_commas_are_tolerated() {
     let file = "```json\n// nightly\n{\"command\":[\"a\",], },\n# {\"command\":[\"off\"]}\n\u{feff}{\"command\":[\"b\"]} // last\n```\n";
     assert_eq!(words(&Form::Json, file), [["a"], ["b"]]);
 }
 
 #[test]
-fn a_sweep_mixes_rows_with_and_without_a_gpu() {
+fn zero_and_null_resource_needs_are_accepted() {
     let options = JobOptions { need: Some(vec!["gpu=4".parse().unwrap()]), ..Default::default() };
     let defaults = Defaults { options, ..Defaults::default() };
     let needs = |need: &str| {
@@ -139,7 +139,7 @@ fn a_sweep_mixes_rows_with_and_without_a_gpu() {
 }
 
 #[test]
-fn printed_dictionaries_and_windows_paths_are_no_json() {
+fn invalid_json_gets_a_specific_hint() {
     refused(&Form::Json, "{'command': ['a']}", 1, "double quotes");
     refused(&Form::Json, r#"{"payload":"C:\data"}"#, 1, r"backslash as \\");
     refused(&Form::Json, "{\"command\":[\"a\"]\n{\"command\":[\"b\"]}\n", 1, "closing bracket");
@@ -147,13 +147,13 @@ fn printed_dictionaries_and_windows_paths_are_no_json() {
 
 #[test]
 fn a_line_break_in_a_cell_becomes_lf() {
-    for file in saved_again("note\n\"two\nlines\"\n") {
+    for file in all_encodings("note\n\"two\nlines\"\n") {
         assert_eq!(words(&csv(&["a", "{note}"]), file), [["a", "two\nlines"]]);
     }
 }
 
 #[test]
-fn german_excel_writes_semicolons_and_empty_rows() {
+fn german_excel_csv_is_parsed() {
     let form = csv(&["./bill", "{kunden_name}", "--sum={Betrag}"]);
     let file = "\u{feff}Kunden Name;Betrag;\r\nMüller, Jo;1.234,50;\r\n;;\r\n";
     assert_eq!(words(&form, file), [["./bill", "Müller, Jo", "--sum=1.234,50"]]);
@@ -165,7 +165,7 @@ fn german_excel_writes_semicolons_and_empty_rows() {
 }
 
 #[test]
-fn powershell_and_databases_export_tables() {
+fn powershell_and_database_exports_are_parsed() {
     let form = csv(&["x", "{name}", "{size}"]);
     for file in [
         "#TYPE System.IO.FileInfo\n\"Name\",\"Size\"\n\"a b\",\"007\"\n",
@@ -180,7 +180,7 @@ fn powershell_and_databases_export_tables() {
 }
 
 #[test]
-fn title_above_whole_row_payloads_is_rejected() {
+fn title_row_above_the_csv_header_is_rejected() {
     let form = Form::Csv(Box::default());
     for separator in [",", ";", "\t", "|"] {
         let table = format!("name{separator}email\nada{separator}a@x\n");
@@ -205,7 +205,7 @@ fn jobs_of_one_file_get_ascending_ids() {
 }
 
 #[test]
-fn table_typed_by_hand_has_slips() {
+fn csv_typing_errors_are_reported() {
     let form = csv(&["rm", "/srv/{a}"]);
     assert_eq!(words(&form, "b, a\n1, 5\" disk\n"), [["rm", "/srv/5\" disk"]]);
     for (row, why) in [
@@ -222,7 +222,7 @@ fn table_typed_by_hand_has_slips() {
 }
 
 #[test]
-fn commands_for_gnu_parallel_are_a_job_each() {
+fn each_shell_line_becomes_a_job() {
     let file = "#!/bin/bash\n\ncd a && make\r\n# no\nA=1 ./fit \\\n  --fast |\n tee log\n";
     assert_eq!(
         words(&Form::Shell, file),
@@ -233,7 +233,7 @@ fn commands_for_gnu_parallel_are_a_job_each() {
 }
 
 #[test]
-fn script_is_no_list_of_jobs() {
+fn stateful_shell_lines_are_rejected() {
     for line in [
         "cd build",
         "cd build || exit",
@@ -261,7 +261,7 @@ fn script_is_no_list_of_jobs() {
 }
 
 #[test]
-fn cell_is_never_code_and_other_braces_stay() {
+fn placeholders_in_code_are_rejected_and_other_braces_are_kept() {
     for before in [
         "sh -c",
         "sudo /bin/bash -euo pipefail -c",
@@ -296,7 +296,7 @@ fn cell_is_never_code_and_other_braces_stay() {
     refused(&csv(&["x", "{}"]), "a\n1\n", 1, "columns: {a}");
 }
 
-fn noise(rng: &mut fastrand::Rng) -> String {
+fn random_text(rng: &mut fastrand::Rng) -> String {
     let signs: Vec<char> = "\"\"\\{}[],;|\t\n #'$:aé語😀".chars().collect();
     (0..rng.usize(..12)).map(|_| *rng.choice(&signs).unwrap()).collect()
 }
@@ -306,7 +306,8 @@ fn arguments_round_trip_in_any_file_encoding() {
     let table = csv(&["{p}", "{a?}", "{b?}"]);
     for seed in 0..sample_or_full(15, 60) {
         let rng = &mut fastrand::Rng::with_seed(seed);
-        let rows: Vec<_> = (0..3).map(|_| vec!["x".to_owned(), noise(rng), noise(rng)]).collect();
+        let rows: Vec<_> =
+            (0..3).map(|_| vec!["x".to_owned(), random_text(rng), random_text(rng)]).collect();
         let objects: Vec<_> = rows.iter().map(|row| json!({ "command": row })).collect();
         let separator = rng.choice([",", ";", "\t"]).unwrap();
         let quoted = |row: &Vec<String>| {
@@ -322,14 +323,14 @@ fn arguments_round_trip_in_any_file_encoding() {
             (&Form::Json, serde_json::to_string_pretty(&objects).unwrap()),
             (&table, lines.join("\n")),
         ] {
-            for mut file in saved_again(&text) {
+            for mut file in all_encodings(&text) {
                 assert_eq!(decode(&file).as_ref(), Ok(&text), "seed {seed}");
                 assert_eq!(words(form, &file), rows, "seed {seed}");
                 // A corrupt file parses the same for any chunk size, or is rejected with a line
                 // number.
                 file.insert(rng.usize(..file.len()), rng.u8(..));
                 file.truncate(rng.usize(..file.len() * 2));
-                for form in [form, &Form::Shell, &csv(&["{p}", &noise(rng)])] {
+                for form in [form, &Form::Shell, &csv(&["{p}", &random_text(rng)])] {
                     assert!(
                         jobs(form, &file).err().is_none_or(|why| why.starts_with("line ")),
                         "seed {seed}"
@@ -341,7 +342,7 @@ fn arguments_round_trip_in_any_file_encoding() {
 }
 
 #[test]
-fn no_encoding_is_guessed() {
+fn non_utf8_input_is_rejected_without_guessing() {
     for (bytes, why) in [
         (&b"a\r\n\xe4"[..], "line 2 is not UTF-8"),
         (b"a\0b\0", "UTF-16LE"),
@@ -353,14 +354,14 @@ fn no_encoding_is_guessed() {
 }
 
 #[test]
-fn wrong_first_line_ends_a_stream_that_has_no_end() {
+fn invalid_first_line_stops_an_endless_stream() {
     let mut endless = std::io::repeat(b'\n').take(1 << 30);
     assert!(jobs_of(&Form::Json, b"nonsense".chain(&mut endless)).is_err());
     assert!(endless.limit() > (1 << 30) - (1 << 20));
 }
 
 #[test]
-fn any_id_is_found_in_what_was_printed_and_by_its_parts() {
+fn ids_are_parsed_from_printed_lines_and_matched_by_part() {
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..200 {
         let [id, other] = [(); 2].map(|()| JobId(rng.u128(..).to_be_bytes()));
@@ -390,7 +391,7 @@ fn any_id_is_found_in_what_was_printed_and_by_its_parts() {
 }
 
 #[test]
-fn an_option_for_crons_invalidates_the_whole_batch() {
+fn cron_only_option_invalidates_the_batch() {
     let file = "{\"command\":\"a\"}\n{\"command\":\"b\",\"on-failure\":\"c\"}";
     refused(&Form::Json, file, 2, "only a cron can have");
 }

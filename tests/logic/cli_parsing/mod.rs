@@ -56,7 +56,7 @@ fn durations_have_units() {
 }
 
 #[test]
-fn numbers_are_digits() {
+fn numbers_accept_only_digits() {
     assert_eq!(values::number("0"), Ok(0));
     assert_eq!(values::number("18446744073709551615"), Ok(u64::MAX));
     assert!(values::number("18446744073709551616").unwrap_err().contains("at most"));
@@ -120,7 +120,7 @@ fn addresses_are_host_and_port() {
 }
 
 #[test]
-fn address_lists_drop_repeats_and_refuse_nothing() {
+fn address_lists_are_deduplicated_and_validated() {
     assert!(values::addresses("a:1 b:2").unwrap_err().contains("commas"));
     assert!(values::addresses("http://a:1").unwrap_err().contains("scheme"));
     let both = Addresses(vec!["a:1".into(), "b:2".into()]);
@@ -132,7 +132,7 @@ fn address_lists_drop_repeats_and_refuse_nothing() {
 }
 
 #[test]
-fn peer_lists_name_ids() {
+fn peer_lists_need_node_ids() {
     let two = Peers(vec![(NodeId(1), "a:1".into()), (NodeId(2), "b:2".into())]);
     assert_eq!(values::peers("1=a:1,2=b:2"), Ok(two));
     for wrong in ["", "a:1", "x=a:1", "1=a", "-1=a:1", "1=", "=a:1"] {
@@ -161,7 +161,7 @@ fn batch_line_takes_the_options_of_submit_by_name() {
 }
 
 #[test]
-fn batch_line_without_a_queue_takes_that_of_the_command_line() {
+fn batch_line_defaults_to_the_command_line_queue() {
     let queue = QueueName::new("slow").unwrap();
     let defaults = Defaults { queue: queue.clone(), ..Defaults::default() };
     let item = parse_line(1, br#"{"command":["true"]}"#, &defaults).unwrap().unwrap();
@@ -169,7 +169,7 @@ fn batch_line_without_a_queue_takes_that_of_the_command_line() {
 }
 
 #[test]
-fn batch_line_asks_for_what_flags_ask_for() {
+fn batch_line_keys_match_submit_flags() {
     let text = r#"{"command":["true"],"priority":9,"in":"10m","ttl":"1h","job-timeout":"30s",
         "retries":3,"interruptions":2,"backoff":"1s","backoff-max":"1m","tag":["gpu","zone=a"],
         "group":"a","unique":"k","unique-for":"2m","after":["0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a",
@@ -316,7 +316,7 @@ fn batch_ends_with_or_without_a_last_newline() {
 }
 
 #[test]
-fn batch_line_without_an_end_costs_bounded_memory() {
+fn endless_batch_line_is_rejected_in_bounded_memory() {
     let defaults = Defaults::default();
     let mut items = Items::new(std::io::BufReader::new(std::io::repeat(b' ')), &defaults);
     let failure = items.next_item().unwrap_err();
@@ -324,7 +324,7 @@ fn batch_line_without_an_end_costs_bounded_memory() {
 }
 
 #[test]
-fn unknown_outcomes_outrank_every_other_exit() {
+fn unknown_outcome_exit_code_takes_precedence() {
     assert_eq!(worse(Exit::Ok, Exit::NotFound), Exit::NotFound);
     assert_eq!(worse(Exit::JobFailed, Exit::Unknown), Exit::Unknown);
     assert_eq!(worse(Exit::Unknown, Exit::Unreachable), Exit::Unknown);
@@ -348,7 +348,7 @@ fn unknown_outcomes_outrank_every_other_exit() {
 }
 
 #[test]
-fn refusals_have_the_exit_codes_of_the_help() {
+fn rejections_map_to_the_documented_exit_codes() {
     let refusal = |code, unknown| Refusal { unknown, ..Refusal::new(code, "no") };
     for (code, exit) in [
         (Code::NotFound, Exit::NotFound),
@@ -405,7 +405,7 @@ fn job() -> JobView {
 }
 
 #[test]
-fn job_as_json_has_the_fields_of_the_contract_in_order() {
+fn job_json_has_the_documented_fields_in_order() {
     let text = serde_json::to_string(&JobShape::from(&job())).unwrap();
     assert_eq!(
         text,
@@ -422,7 +422,7 @@ fn job_as_json_has_the_fields_of_the_contract_in_order() {
 }
 
 #[test]
-fn what_a_job_asks_for_and_its_timeline_are_in_its_json() {
+fn job_json_includes_options_and_timeline() {
     let attempt = |attempt: u32, fence: u64, error: &str| AttemptView {
         attempt,
         worker: (fence > 0).then(|| WorkerId::built_in(NodeId(2))),
@@ -501,7 +501,7 @@ fn json_marks_truncated_output() {
 }
 
 #[test]
-fn numbers_are_strings_only_beyond_what_json_readers_keep() {
+fn only_numbers_above_2_pow_53_are_json_strings() {
     assert_eq!(serde_json::to_string(&Number(EXACT_MAX)).unwrap(), "9007199254740992");
     assert_eq!(serde_json::to_string(&Number(EXACT_MAX + 1)).unwrap(), "\"9007199254740993\"");
 }
@@ -532,7 +532,7 @@ fn tables_are_aligned_and_safe_to_print() {
 }
 
 #[test]
-fn nodes_are_those_given_then_those_started_here_then_the_default() {
+fn addresses_fall_back_to_the_local_cluster_then_the_default() {
     let root = std::env::temp_dir().join(format!("raftq target {}", std::process::id()));
     let deep = root.join("a/b");
     std::fs::create_dir_all(&deep).unwrap();
@@ -602,7 +602,7 @@ fn defaults_of_node_are_the_cluster_limits() {
 }
 
 #[test]
-fn little_log_kept_makes_small_files_and_early_snapshots() {
+fn log_keep_scales_segment_and_snapshot_sizes() {
     for (keep, segment, snapshot_at) in
         [("0", 1, 1), ("3MiB", 3, 6), ("20MiB", 16, 40), ("1GiB", 16, 128)]
     {
@@ -619,7 +619,7 @@ fn little_log_kept_makes_small_files_and_early_snapshots() {
 }
 
 #[test]
-fn options_of_node_reach_their_fields() {
+fn node_flags_set_their_config_fields() {
     let words = "raftq node --id 2 --listen 127.0.0.1:7102 --peers 1=a:1,2=b:2 --data d --slots 0 \
         --insecure --log-keep 1KiB --segment 2KiB --snapshot-at 3KiB --finished-keep 4 \
         --finished-age 5s --finished-bytes 6KiB --dead-age 9s --dead-bytes 10KiB \
@@ -647,7 +647,7 @@ fn options_of_node_reach_their_fields() {
 }
 
 #[test]
-fn global_options_stand_before_or_after_the_verb() {
+fn global_options_work_before_or_after_the_subcommand() {
     for words in [
         "raftq --json --addrs a:1 --timeout 3s workers",
         "raftq workers --json --addrs a:1 --timeout 3s",

@@ -86,7 +86,7 @@ targets! {
 
 /// The seeds must stay valid, because rejected seeds exercise only the first check.
 #[test]
-fn seeds_that_are_committed_are_those_the_code_makes() {
+fn committed_seeds_are_up_to_date() {
     for (target, seeds) in seeds::all() {
         for (name, bytes) in seeds {
             let path = corpus(target).join(&name);

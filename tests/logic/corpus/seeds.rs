@@ -47,7 +47,7 @@ pub(crate) fn all() -> BTreeMap<&'static str, Seeds> {
     let mut all: BTreeMap<&'static str, Seeds> = BTreeMap::new();
     from_vectors(&mut all);
     handshakes(all.entry("handshake").or_default());
-    claims(all.entry("request").or_default());
+    oversized_claims(all.entry("request").or_default());
     replies(all.entry("reply").or_default());
     let commands = commands();
     for (name, command) in &commands {
@@ -184,7 +184,7 @@ fn handshakes(seeds: &mut Seeds) {
 }
 
 /// Requests that would use much memory if the decoder trusted a count or a misplaced string.
-fn claims(seeds: &mut Seeds) {
+fn oversized_claims(seeds: &mut Seeds) {
     let mut input = |name: &str, kind: u8, body: &[u8]| {
         let frame = Frame::new(kind, 1, body.to_vec().into());
         let input = decoder_input(&wire(&frame), kind::is_request).unwrap();
@@ -331,13 +331,13 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
     ];
-    all.extend(tied_commands());
+    all.extend(dependency_commands());
     all.extend(cron_commands(all.len() as u64 + 1));
     all
 }
 
 /// A batch and jobs with dependencies. The last job would create a cycle.
-fn tied_commands() -> [(&'static str, Command); 2] {
+fn dependency_commands() -> [(&'static str, Command); 2] {
     let tied = |number, options| NewJob {
         options: Asked::shared(options),
         ..job(number, "slow", Body::Command(vec!["true".into()]))

@@ -7,7 +7,7 @@ use raftq::types::NodeId;
 use super::world::{World, append, matches, pre_vote, vote, vote_reply};
 
 /// Connects all nodes. `members` already belong to a cluster.
-fn meet(world: &mut World, members: &[u64]) {
+fn connect_all(world: &mut World, members: &[u64]) {
     for id in world.ids() {
         for other in world.ids().into_iter().filter(|other| *other != id) {
             world.raft_mut(id).met(NodeId(other), members.contains(&other));
@@ -22,7 +22,7 @@ fn campaign(world: &mut World, id: u64) -> Role {
 }
 
 /// Makes node 1 campaign and delivers the responses.
-fn found(world: &mut World) {
+fn bootstrap(world: &mut World) {
     campaign(world, 1);
     world.settle();
     assert_eq!(world.leader(), Some(1));
@@ -30,26 +30,26 @@ fn found(world: &mut World) {
 
 #[test]
 fn campaign_waits_for_every_peer() {
-    let mut world = World::strangers(3);
+    let mut world = World::unconnected(3);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
     world.raft_mut(1).met(NodeId(2), false);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
     assert!(world.wire.is_empty());
     let founding = world.raft(1).founding().unwrap();
     assert_eq!((founding.unheard, founding.members), (vec![NodeId(3)], Vec::new()));
-    meet(&mut world, &[]);
-    found(&mut world);
+    connect_all(&mut world, &[]);
+    bootstrap(&mut world);
 }
 
 /// The voter may know of a cluster that the candidate does not.
 #[test]
 fn vote_for_an_empty_log_waits_for_every_peer() {
-    let mut world = World::strangers(3);
+    let mut world = World::unconnected(3);
     world.inject(2, 1, pre_vote(1, (0, 0)));
     world.inject(2, 1, vote(1, (0, 0)));
     world.persist(1);
     assert!(world.take_sent(1).contains(&(2, vote_reply(1, false))));
-    meet(&mut world, &[]);
+    connect_all(&mut world, &[]);
     world.inject(2, 1, vote(1, (0, 0)));
     world.persist(1);
     assert_eq!(world.take_sent(1), [(2, vote_reply(1, true))]);
@@ -57,7 +57,7 @@ fn vote_for_an_empty_log_waits_for_every_peer() {
 
 #[test]
 fn wait_for_an_unreachable_peer_times_out() {
-    let mut world = World::strangers(3);
+    let mut world = World::unconnected(3);
     world.crash(3, false);
     for (id, other) in [(1, 2), (2, 1)] {
         world.raft_mut(id).met(NodeId(other), false);
@@ -65,13 +65,13 @@ fn wait_for_an_unreachable_peer_times_out() {
     world.tick_all(FOUNDING_PATIENCE_TICKS - 1);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
     world.tick_all(1);
-    found(&mut world);
+    bootstrap(&mut world);
 }
 
 #[test]
 fn existing_cluster_permanently_vetoes_bootstrap() {
-    let mut world = World::strangers(5);
-    meet(&mut world, &[5]);
+    let mut world = World::unconnected(5);
+    connect_all(&mut world, &[5]);
     world.crash(5, false);
     world.tick_all(3 * FOUNDING_PATIENCE_TICKS);
     for id in 1..=4 {
@@ -85,14 +85,14 @@ fn existing_cluster_permanently_vetoes_bootstrap() {
     for id in 1..=4 {
         world.raft_mut(id).met(NodeId(5), false);
     }
-    found(&mut world);
+    bootstrap(&mut world);
 }
 
 /// In a new cluster, only one node may have the first entry, and it needs votes from empty nodes.
 #[test]
 fn nonempty_log_gets_votes_regardless_of_discovery() {
-    let mut world = World::strangers(3);
-    meet(&mut world, &[3]);
+    let mut world = World::unconnected(3);
+    connect_all(&mut world, &[3]);
     world.inject(2, 1, vote(2, (3, 1)));
     world.persist(1);
     assert_eq!(world.take_sent(1), [(2, vote_reply(2, true))]);
@@ -107,8 +107,8 @@ fn cluster_member_skips_discovery() {
 
 /// Timeouts restart while a node waits, but must not delay the first election.
 #[test]
-fn campaign_soon_follows_the_last_peer() {
-    let mut world = World::strangers(2);
+fn campaign_starts_soon_after_the_last_peer_is_discovered() {
+    let mut world = World::unconnected(2);
     world.tick(1, 20);
     assert!(world.wire.is_empty());
     world.raft_mut(1).met(NodeId(2), false);
@@ -118,16 +118,16 @@ fn campaign_soon_follows_the_last_peer() {
 
 #[test]
 fn single_node_bootstraps_immediately() {
-    let mut world = World::strangers(1);
+    let mut world = World::unconnected(1);
     world.elect(1);
 }
 
 /// An initial member that starts late and empty is replicated to like any other follower.
 #[test]
-fn an_empty_node_follows_the_leader_of_the_cluster_that_it_has_met() {
-    let mut world = World::strangers(3);
+fn empty_node_follows_the_leader_of_a_discovered_cluster() {
+    let mut world = World::unconnected(3);
     world.is_forged = true;
-    meet(&mut world, &[2, 3]);
+    connect_all(&mut world, &[2, 3]);
     world.inject(2, 1, append(4, (0, 0), &[4, 4], 0));
     world.persist(1);
     assert_eq!(matches(&world.take_sent(1)), [2]);

@@ -64,10 +64,10 @@ impl Runner for Stage {
                     }
                 }
             }
-            "lose" => self.world.lose_wire(),
+            "lose" => self.world.drop_messages(),
             "heal" => self.world.cut.clear(),
             "snapshot-arrives" => {
-                if !self.world.deliver_shipment() {
+                if !self.world.deliver_snapshot() {
                     out.push_str("no snapshot is on its way\n");
                 }
             }
@@ -120,7 +120,7 @@ impl Stage {
                 writeln!(out, "{:?}", self.world.raft_mut(id).transfer(Some(to)))?;
                 self.world.turn(id);
             }
-            "cut" => self.world.cut_off(id),
+            "cut" => self.world.isolate(id),
             "crash" => self.world.crash(id, false),
             "start" => self.world.start(id),
             "compact" => self.world.compact(id, number.unwrap_or(Ok(0))?),

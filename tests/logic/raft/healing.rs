@@ -19,67 +19,67 @@ fn damage(world: &mut World, id: u64) {
 }
 
 /// Advances time and delivers all messages after each tick.
-fn live(world: &mut World, ticks: u64) {
+fn run_ticks(world: &mut World, ticks: u64) {
     for _ in 0..ticks {
         world.tick_all(1);
         world.settle();
     }
 }
 
-fn is_whole(world: &World, id: u64) -> bool {
+fn is_healthy(world: &World, id: u64) -> bool {
     !world.raft(id).is_healing() && !world.node(id).disk.healing
 }
 
 /// Three nodes with three committed entries. Node 1 leads.
-fn three() -> World {
+fn three_nodes() -> World {
     let mut world = World::new(3);
     world.elect(1);
     world.propose_many(1, 3);
     world.settle();
-    live(&mut world, 6);
+    run_ticks(&mut world, 6);
     world
 }
 
 #[test]
-fn damaged_follower_gets_everything_back_and_is_counted_again() {
-    let mut world = three();
+fn damaged_follower_recovers_its_log_and_votes_again() {
+    let mut world = three_nodes();
     damage(&mut world, 3);
-    assert!(!is_whole(&world, 3));
+    assert!(!is_healthy(&world, 3));
     assert_eq!(world.status(3).last_index, Index(0));
-    live(&mut world, 60);
-    assert!(is_whole(&world, 3), "{:?}", world.status(3));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 3), "{:?}", world.status(3));
     assert_eq!(world.node(3).machine, world.node(1).machine);
     // Its vote in this term is recorded for the leader.
     assert_eq!(world.node(3).disk.hard, HardState { term: Term(1), vote: Some(NodeId(1)) });
     // The healed node and the leader form a quorum, and the healed node votes.
     world.crash(2, false);
     let index = world.propose(1, "counted").unwrap();
-    live(&mut world, 10);
+    run_ticks(&mut world, 10);
     assert_eq!(world.raft(1).commit_index(), index);
     world.crash(1, false);
     world.start(2);
-    live(&mut world, 30);
+    run_ticks(&mut world, 30);
     world.elect(3);
     assert_eq!(world.node(3).machine.len(), world.node(2).machine.len());
 }
 
 #[test]
-fn healing_node_and_one_whole_node_of_three_commit_nothing() {
-    let mut world = three();
+fn healing_node_does_not_count_towards_a_quorum() {
+    let mut world = three_nodes();
     let committed = world.raft(1).commit_index();
     world.crash(2, false);
     damage(&mut world, 3);
     world.propose(1, "must wait").unwrap();
     let read = world.read(1);
-    live(&mut world, 40);
+    run_ticks(&mut world, 40);
     // The healing node still receives entries.
     assert!(world.status(3).last_index > committed);
     assert_eq!(world.raft(1).commit_index(), committed);
-    live(&mut world, 100);
+    run_ticks(&mut world, 100);
     // Without a quorum, the leader steps down and never confirms the read.
     assert_eq!(world.leader(), None);
     assert_eq!(world.answers.get(&read), Some(&None));
-    assert!(!is_whole(&world, 3));
+    assert!(!is_healthy(&world, 3));
     // Neither node can elect the other.
     world.raft_mut(1).campaign();
     world.turn(1);
@@ -90,20 +90,20 @@ fn healing_node_and_one_whole_node_of_three_commit_nothing() {
     assert_eq!((world.raft(1).role(), world.raft(3).role()), (Role::PreCandidate, Role::Follower));
     // When node 2 returns, the cluster recovers and the damaged node heals.
     world.start(2);
-    live(&mut world, 30);
+    run_ticks(&mut world, 30);
     world.elect(1);
-    live(&mut world, 60);
-    assert!(is_whole(&world, 3), "{:?}", world.status(3));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 3), "{:?}", world.status(3));
     assert_eq!(world.node(3).machine, world.node(1).machine);
 }
 
 #[test]
 fn damaged_majority_waits_without_data_loss() {
-    let mut world = three();
+    let mut world = three_nodes();
     let held = world.node(1).machine.clone();
     damage(&mut world, 2);
     damage(&mut world, 3);
-    live(&mut world, 100);
+    run_ticks(&mut world, 100);
     assert_eq!(world.leader(), None, "{:?}", world.status(1));
     for id in [2, 3] {
         let healing = world.raft(id).healing().unwrap();
@@ -112,7 +112,7 @@ fn damaged_majority_waits_without_data_loss() {
     world.tick_all(HEALING_PATIENCE_TICKS);
     for id in [2, 3] {
         assert!(world.raft(id).healing().unwrap().is_hopeless);
-        assert!(!is_whole(&world, id));
+        assert!(!is_healthy(&world, id));
     }
     world.restart(1);
     world.raft_mut(1).campaign();
@@ -125,24 +125,24 @@ fn damaged_majority_waits_without_data_loss() {
 
 #[test]
 fn healing_continues_with_a_quorum_or_leader() {
-    let mut world = three();
+    let mut world = three_nodes();
     damage(&mut world, 3);
-    world.cut_off(3);
+    world.isolate(3);
     world.tick(3, HEALING_PATIENCE_TICKS - 1);
     assert!(!world.raft(3).healing().unwrap().is_hopeless);
     world.tick(3, 1);
     assert!(world.raft(3).healing().unwrap().is_hopeless);
-    world.lose_wire();
+    world.drop_messages();
     world.cut.clear();
-    live(&mut world, 60);
-    assert!(is_whole(&world, 3));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 3));
 }
 
 #[test]
-fn healing_node_answers_no_vote_and_never_campaigns() {
-    let mut world = three();
+fn healing_node_never_votes_or_campaigns() {
+    let mut world = three_nodes();
     damage(&mut world, 3);
-    world.lose_wire();
+    world.drop_messages();
     world.inject(2, 3, pre_vote(9, (50, 8)));
     world.inject(2, 3, vote(9, (50, 8)));
     world.settle();
@@ -160,37 +160,37 @@ fn healing_node_answers_no_vote_and_never_campaigns() {
 }
 
 #[test]
-fn leader_hands_leadership_to_no_healing_node() {
-    let mut world = three();
+fn leadership_is_not_transferred_to_a_healing_node() {
+    let mut world = three_nodes();
     damage(&mut world, 3);
     world.cut.insert((1, 2));
     world.cut.insert((2, 1));
-    live(&mut world, 10);
+    run_ticks(&mut world, 10);
     assert!(world.status(1).peers.iter().any(|peer| peer.is_healing));
     assert_eq!(world.raft(1).successor(|_| true).map(|id| id.0), Some(2));
     assert_eq!(world.raft_mut(1).transfer(Some(NodeId(3))), Err(TransferError::NoTarget));
 }
 
 #[test]
-fn crash_in_the_middle_of_healing_goes_on_healing() {
+fn healing_resumes_after_a_crash() {
     for ticks in 0..40 {
-        let mut world = three();
+        let mut world = three_nodes();
         damage(&mut world, 3);
-        live(&mut world, ticks);
+        run_ticks(&mut world, ticks);
         for keeps in [false, true] {
             world.crash(3, keeps);
             world.start(3);
             assert_eq!(world.raft(3).is_healing(), world.node(3).disk.healing);
         }
-        live(&mut world, 60);
-        assert!(is_whole(&world, 3), "after {ticks} ticks");
+        run_ticks(&mut world, 60);
+        assert!(is_healthy(&world, 3), "after {ticks} ticks");
         assert_eq!(world.node(3).machine, world.node(1).machine);
     }
 }
 
 #[test]
-fn healing_by_a_snapshot_takes_the_snapshot_and_what_follows() {
-    let mut world = three();
+fn healing_installs_a_snapshot_and_later_entries() {
+    let mut world = three_nodes();
     world.crash(3, false);
     world.propose_many(1, 4);
     world.settle();
@@ -198,35 +198,35 @@ fn healing_by_a_snapshot_takes_the_snapshot_and_what_follows() {
     world.propose_many(1, 2);
     world.settle();
     damage(&mut world, 3);
-    live(&mut world, 80);
-    assert!(is_whole(&world, 3), "{:?}", world.status(3));
+    run_ticks(&mut world, 80);
+    assert!(is_healthy(&world, 3), "{:?}", world.status(3));
     assert_eq!(world.node(3).installs, 1);
     assert_eq!(world.node(3).machine, world.node(1).machine);
 }
 
 #[test]
 fn damaged_leader_heals_from_its_successor() {
-    let mut world = three();
+    let mut world = three_nodes();
     damage(&mut world, 1);
-    live(&mut world, 30);
+    run_ticks(&mut world, 30);
     world.elect(2);
-    live(&mut world, 60);
-    assert!(is_whole(&world, 1));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 1));
     assert_eq!(world.node(1).machine, world.node(2).machine);
     // Entries whose commit relied on the damaged leader's disk survive.
     assert!(world.node(2).machine.len() >= 4);
 }
 
 #[test]
-fn acknowledgements_of_before_do_not_make_a_damaged_node_count() {
-    let mut world = three();
+fn stale_acknowledgements_do_not_end_healing() {
+    let mut world = three_nodes();
     world.trace = Some(Vec::new());
     world.propose(1, "acknowledged by 3 alone").unwrap();
     while world.persist(1) {}
     // Node 3 acknowledges the entry, and then its disk is damaged.
     world.cut.insert((1, 2));
     world.cut.insert((2, 1));
-    world.talk_until(3, |world| {
+    world.deliver_until(3, |world| {
         world
             .trace
             .as_ref()
@@ -236,7 +236,7 @@ fn acknowledgements_of_before_do_not_make_a_damaged_node_count() {
     });
     let late = world.take_sent(3);
     damage(&mut world, 3);
-    live(&mut world, 10);
+    run_ticks(&mut world, 10);
     let peer = world.status(1).peers.into_iter().find(|peer| peer.id == NodeId(3)).unwrap();
     assert!(peer.is_healing);
     // The old acknowledgement belongs to a session that the leader has ended.
@@ -252,11 +252,11 @@ fn acknowledgements_of_before_do_not_make_a_damaged_node_count() {
 
 #[test]
 fn healing_node_flags_every_acknowledgement() {
-    let mut world = three();
+    let mut world = three_nodes();
     damage(&mut world, 3);
     world.trace = Some(Vec::new());
-    live(&mut world, 60);
-    assert!(is_whole(&world, 3));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 3));
     let trace = world.trace.take().unwrap();
     let marks: Vec<bool> = trace
         .iter()
@@ -276,12 +276,12 @@ fn healing_node_flags_every_acknowledgement() {
 /// vote. If the damaged node could vote before an entry that this candidate lacks is committed, the
 /// term could have two leaders.
 #[test]
-fn lost_vote_in_an_unseen_term_elects_no_leader() {
+fn forgotten_vote_elects_no_second_leader() {
     let mut world = World::new(5);
     world.elect(1);
     world.propose_many(1, 2);
     world.settle();
-    live(&mut world, 6);
+    run_ticks(&mut world, 6);
     // Node 5 campaigns in term 2 and reaches node 4 alone, which votes for it.
     for other in [1, 2, 3] {
         world.cut.insert((5, other));
@@ -291,14 +291,14 @@ fn lost_vote_in_an_unseen_term_elects_no_leader() {
     // Inject the pre-votes that a majority granted before the partition.
     world.raft_mut(5).campaign();
     world.turn(5);
-    world.lose_wire();
+    world.drop_messages();
     for other in [2, 3] {
         let reply = Message::PreVoteReply { term: Term(2), granted: true };
         world.inject(other, 5, reply);
     }
     while world.persist(5) {}
     assert_eq!((world.raft(5).role(), world.raft(5).term()), (Role::Candidate, Term(2)));
-    world.lose_wire();
+    world.drop_messages();
     world.inject(5, 4, vote(2, last));
     while world.persist(4) {}
     let granted = world.take_sent(4);
@@ -307,18 +307,18 @@ fn lost_vote_in_an_unseen_term_elects_no_leader() {
     world.inject(4, 5, granted);
     assert_eq!(world.raft(5).role(), Role::Candidate, "two votes of five");
     // Now node 4 loses its disk, and with it that vote. Node 5 is cut off for a while.
-    world.cut_off(5);
+    world.isolate(5);
     damage(&mut world, 4);
-    live(&mut world, 60);
-    assert!(is_whole(&world, 4), "{:?}", world.status(4));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 4), "{:?}", world.status(4));
     assert_eq!(world.raft(4).term(), Term(1), "nobody it heard knows of term 2");
     // The old candidate, still in term 2, asks another node and is rejected because it lacks an
     // entry.
     world.cut.clear();
-    world.lose_wire();
+    world.drop_messages();
     world.tick(2, 20);
     world.tick(3, 20);
-    world.lose_wire();
+    world.drop_messages();
     assert_eq!((world.raft(5).role(), world.raft(5).term()), (Role::Candidate, Term(2)));
     world.inject(5, 3, vote(2, last));
     while world.persist(3) {}
@@ -329,30 +329,30 @@ fn lost_vote_in_an_unseen_term_elects_no_leader() {
     }
     assert_eq!(world.raft(5).role(), Role::Candidate);
     // Another node wins the same term with node 4's second vote.
-    world.cut_off(5);
-    world.cut_off(3);
+    world.isolate(5);
+    world.isolate(3);
     world.crash(1, false);
-    live(&mut world, 40);
+    run_ticks(&mut world, 40);
     world.start(1);
-    live(&mut world, 40);
+    run_ticks(&mut world, 40);
     world.elect(2);
     assert_eq!(world.leaders().last(), Some(&2));
 }
 
 #[test]
 fn stale_response_sets_no_healing_goal() {
-    let mut world = three();
+    let mut world = three_nodes();
     damage(&mut world, 3);
     let forged =
         Message::ReadIndexReply { term: Term(1), token: (1 << 63) + 1, index: Some(Index(0)) };
-    live(&mut world, 1);
+    run_ticks(&mut world, 1);
     world.inject(1, 3, forged);
     assert_eq!(world.raft(3).healing().map(|healing| healing.goal), Some(None));
 }
 
 #[test]
 fn repeated_healing_request_appends_one_entry() {
-    let mut world = three();
+    let mut world = three_nodes();
     let last = world.status(1).last_index;
     world.cut.insert((1, 2));
     for _ in 0..5 {
@@ -367,31 +367,31 @@ fn repeated_healing_request_appends_one_entry() {
 /// A node may be damaged again before the leader learns that it had healed.
 #[test]
 fn second_corruption_restarts_replication() {
-    let mut world = three();
+    let mut world = three_nodes();
     // Block commits so that the node cannot finish healing.
     world.cut.extend([(1, 2), (2, 1)]);
     damage(&mut world, 3);
-    live(&mut world, 8);
-    assert!(!is_whole(&world, 3));
+    run_ticks(&mut world, 8);
+    assert!(!is_healthy(&world, 3));
     let peer = world.status(1).peers.into_iter().find(|peer| peer.id == NodeId(3)).unwrap();
     assert!(peer.is_healing && peer.match_index > Index(0), "{peer:?}");
     damage(&mut world, 3);
     world.cut.clear();
-    live(&mut world, 60);
-    assert!(is_whole(&world, 3), "{:?}", world.status(3));
+    run_ticks(&mut world, 60);
+    assert!(is_healthy(&world, 3), "{:?}", world.status(3));
     assert_eq!(world.node(3).machine, world.node(1).machine);
 }
 
 /// Damages random nodes in turn, with message loss, duplication and partitions, then heals all.
 #[test]
-fn minority_damaged_again_and_again_loses_nothing() {
-    fn hasty(config: &mut Config) {
+fn repeated_minority_damage_loses_no_entries() {
+    fn short_timeouts(config: &mut Config) {
         config.election_ticks_max = 60;
     }
     let mut healed = 0;
     for seed in 0..40 {
         let nodes = if seed % 2 == 0 { 3 } else { 5 };
-        let mut world = World::tuned(nodes, seed, hasty);
+        let mut world = World::tuned(nodes, seed, short_timeouts);
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut damaged = BTreeSet::new();
         for step in 0..5_000 {
@@ -425,27 +425,27 @@ fn minority_damaged_again_and_again_loses_nothing() {
                     damage(&mut world, id);
                 }
                 98 => {
-                    world.deliver_shipment();
+                    world.deliver_snapshot();
                 }
                 _ => {
                     world.serve_log_read(id);
                 }
             }
             let before = damaged.len();
-            damaged.retain(|id| !is_whole(&world, *id));
+            damaged.retain(|id| !is_healthy(&world, *id));
             healed += before - damaged.len();
         }
         for _ in 0..2_000 {
             world.tick_all(1);
             world.settle();
-            if world.ids().iter().all(|id| is_whole(&world, *id)) && world.leader().is_some() {
+            if world.ids().iter().all(|id| is_healthy(&world, *id)) && world.leader().is_some() {
                 break;
             }
         }
         for id in world.ids() {
-            assert!(is_whole(&world, id), "seed {seed}: {:?}", world.status(id));
+            assert!(is_healthy(&world, id), "seed {seed}: {:?}", world.status(id));
         }
-        live(&mut world, 20);
+        run_ticks(&mut world, 20);
         let machines: Vec<_> = world.ids().iter().map(|id| &world.node(*id).machine).collect();
         assert!(machines.windows(2).all(|pair| pair[0] == pair[1]), "seed {seed}");
     }
@@ -454,29 +454,29 @@ fn minority_damaged_again_and_again_loses_nothing() {
 
 #[test]
 fn former_leader_clears_healing_status() {
-    let mut world = three();
+    let mut world = three_nodes();
     damage(&mut world, 3);
     // Without node 2 the leader cannot respond, so the node keeps healing.
     world.cut.insert((2, 1));
-    live(&mut world, 10);
+    run_ticks(&mut world, 10);
     assert!(world.status(1).peers.iter().any(|peer| peer.is_healing));
     world.cut.clear();
-    live(&mut world, 1);
+    run_ticks(&mut world, 1);
     world.raft_mut(1).transfer(Some(NodeId(2))).unwrap();
     world.turn(1);
-    live(&mut world, 60);
-    assert_eq!((world.leader(), is_whole(&world, 3)), (Some(2), true));
+    run_ticks(&mut world, 60);
+    assert_eq!((world.leader(), is_healthy(&world, 3)), (Some(2), true));
     let known = world.status(1).peers;
     assert!(known.iter().all(|peer| !peer.is_healing && peer.match_index == Index(0)), "{known:?}");
 }
 
 /// Checks the response to a leader's probe of a lost log.
 #[test]
-fn lost_log_is_asked_for_from_its_start() {
-    let mut world = three();
+fn healing_node_requests_the_log_from_the_start() {
+    let mut world = three_nodes();
     damage(&mut world, 3);
     world.trace = Some(Vec::new());
-    live(&mut world, 20);
+    run_ticks(&mut world, 20);
     let trace = world.trace.take().unwrap();
     let rejected = trace.iter().any(|packet| {
         packet.from == 3

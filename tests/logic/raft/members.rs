@@ -43,7 +43,7 @@ fn with_learner() -> World {
 }
 
 #[test]
-fn m1_voters_change_only_after_the_last_change_and_an_entry_of_the_own_term_are_committed() {
+fn m1_voter_change_waits_for_the_previous_change_and_a_current_term_commit() {
     let mut world = World::new(5);
     world.raft_mut(1).campaign();
     world.turn(1);
@@ -64,10 +64,10 @@ fn m1_voters_change_only_after_the_last_change_and_an_entry_of_the_own_term_are_
 }
 
 #[test]
-fn m2_a_change_holds_from_its_append_over_a_restart_and_until_it_is_truncated() {
+fn m2_change_applies_on_append_survives_restart_and_reverts_on_truncation() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     change(&mut world, 1, |next| next.remove(NodeId(3))).unwrap();
     assert_eq!(peers(&world, 1), [2]);
     world.settle();
@@ -80,10 +80,10 @@ fn m2_a_change_holds_from_its_append_over_a_restart_and_until_it_is_truncated() 
 }
 
 #[test]
-fn m3_m8_a_learner_neither_makes_a_majority_nor_holds_one_up() {
+fn m3_m8_learner_does_not_affect_the_quorum() {
     for (away, commits) in [([2, 3], false), ([3, 4], true)] {
         let mut world = with_learner();
-        away.into_iter().for_each(|id| world.cut_off(id));
+        away.into_iter().for_each(|id| world.isolate(id));
         let index = world.propose(1, "x").unwrap();
         world.settle();
         assert_eq!(world.raft(1).commit_index() == index, commits, "without {away:?}");
@@ -91,7 +91,7 @@ fn m3_m8_a_learner_neither_makes_a_majority_nor_holds_one_up() {
 }
 
 #[test]
-fn m4_nothing_of_a_replaced_directory_counts_from_the_append_on() {
+fn m4_replaced_directory_stops_counting_on_append() {
     let mut world = World::new(3);
     world.elect(1);
     change(&mut world, 1, |next| next.replace(NodeId(3), dir(3))).unwrap();
@@ -109,21 +109,21 @@ fn m4_nothing_of_a_replaced_directory_counts_from_the_append_on() {
 }
 
 #[test]
-fn m5_a_learner_that_has_missed_its_promotion_still_votes() {
+fn m5_learner_that_missed_its_promotion_still_votes() {
     let mut world = with_learner();
-    world.cut_off(4);
+    world.isolate(4);
     change(&mut world, 1, |next| next.promote(NodeId(4))).unwrap();
     world.settle();
     world.ids().into_iter().for_each(|id| world.restart(id));
     world.cut.clear();
-    world.cut_off(1);
+    world.isolate(1);
     assert!(!world.raft(4).is_voter());
     world.elect(2);
     assert!(world.raft(4).is_voter());
 }
 
 #[test]
-fn m5_an_unknown_node_is_voted_for_and_followed() {
+fn m5_unknown_node_can_be_elected_and_followed() {
     let mut world = World::forged(3);
     world.raft_mut(1).step(NodeId(9), vote(5, (9, 4)));
     assert_eq!(world.status(1).vote, Some(NodeId(9)));
@@ -132,7 +132,7 @@ fn m5_an_unknown_node_is_voted_for_and_followed() {
 }
 
 #[test]
-fn m6_no_id_comes_back_however_many_have_left() {
+fn m6_node_ids_are_never_reused() {
     let mut known = configuration(1);
     for id in 2..200 {
         assert_eq!(known.next_id(), NodeId(id));
@@ -146,7 +146,7 @@ fn m6_no_id_comes_back_however_many_have_left() {
 }
 
 #[test]
-fn m7_only_a_voter_by_id_and_directory_campaigns() {
+fn m7_only_a_voter_with_the_recorded_directory_campaigns() {
     let campaigns = |world: &mut World, id| {
         world.raft_mut(id).campaign();
         world.raft(id).role() != Role::Follower
@@ -177,7 +177,7 @@ fn m11_uninformed_removed_node_is_not_disruptive() {
 fn m13_snapshot_introduces_unknown_members() {
     let mut world = World::with_spares(3, 1);
     world.elect(1);
-    world.cut_off(3);
+    world.isolate(3);
     change(&mut world, 1, |next| next.add(learner(4))).unwrap();
     world.settle();
     change(&mut world, 1, |next| next.promote(NodeId(4))).unwrap();

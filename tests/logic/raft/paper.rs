@@ -7,7 +7,7 @@ use raftq::types::{Index, NodeId, Term};
 
 use super::world::{Packet, World, append, matches, pre_vote, vote, vote_reply};
 
-fn one_by_one(config: &mut Config) {
+fn one_entry_per_append(config: &mut Config) {
     config.election_ticks_max = 100_000;
     config.append_bytes_max = 1;
 }
@@ -16,15 +16,15 @@ fn terms_of_machine(world: &World, id: u64) -> Vec<u64> {
     world.node(id).machine.iter().map(|entry| entry.term.0).collect()
 }
 
-/// Delivers all messages except those that `keeps_back` selects, which are dropped.
-fn talk(world: &mut World, keeps_back: impl Fn(u64, &Message) -> bool) {
+/// Delivers all messages except those that `should_drop` selects, which are dropped.
+fn deliver_except(world: &mut World, should_drop: impl Fn(u64, &Message) -> bool) {
     for _ in 0..1_000 {
         let mut busy = !world.wire.is_empty();
         for id in world.ids() {
             busy |= world.is_up(id) && (world.persist(id) || world.serve_log_read(id));
         }
         if let Some(packet) = world.wire.pop_front()
-            && !keeps_back(packet.to, &packet.message)
+            && !should_drop(packet.to, &packet.message)
         {
             world.inject(packet.from, packet.to, packet.message);
         }
@@ -37,7 +37,7 @@ fn talk(world: &mut World, keeps_back: impl Fn(u64, &Message) -> bool) {
 
 /// Figure 7: the leader of term 8 repairs missing and extraneous entries in every follower's log.
 #[test]
-fn figure_7_leader_brings_every_log_to_its_own() {
+fn figure_7_all_logs_converge_to_the_leader() {
     let logs: [&[u64]; 7] = [
         &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6],
         &[1, 1, 1, 4, 4, 5, 5, 6, 6],
@@ -59,9 +59,9 @@ fn figure_7_leader_brings_every_log_to_its_own() {
 /// The setup of Figure 8: S1 led term 2, S5 led term 3 and is down, S1 leads term 4.
 fn figure_8_c(sends_own_entry: bool) -> World {
     let logs: [&[u64]; 5] = [&[1, 2], &[1, 2], &[1], &[1], &[1, 3]];
-    let mut world = World::tuned(5, 1, one_by_one).holding(&logs, &[2, 2, 3, 3, 3]);
+    let mut world = World::tuned(5, 1, one_entry_per_append).holding(&logs, &[2, 2, 3, 3, 3]);
     world.crash(5, false);
-    let keeps_back = move |to: u64, message: &Message| match message {
+    let should_drop = move |to: u64, message: &Message| match message {
         Message::AppendEntries { entries, .. } => {
             let is_own = entries.iter().any(|entry| entry.term == Term(4));
             to == 4 || (is_own && !sends_own_entry)
@@ -72,7 +72,7 @@ fn figure_8_c(sends_own_entry: bool) -> World {
         if world.leader().is_none() {
             world.raft_mut(1).campaign();
             world.turn(1);
-            talk(&mut world, keeps_back);
+            deliver_except(&mut world, should_drop);
         }
     }
     assert_eq!(world.leaders(), [1]);
@@ -97,7 +97,7 @@ fn elect_s5(world: &mut World) {
 
 /// Figure 8 (c), (d): an entry of term 2 on a majority is not committed, and is overwritten.
 #[test]
-fn figure_8_old_entry_on_a_majority_is_not_committed_and_may_be_overwritten() {
+fn figure_8_old_term_entry_on_a_majority_can_be_overwritten() {
     let mut world = figure_8_c(false);
     let holds_entry_2 = |id: &u64| world.node(*id).disk.get(2).is_some_and(|e| e.term == Term(2));
     assert_eq!([1, 2, 3].iter().filter(|id| holds_entry_2(id)).count(), 3, "on a majority");
@@ -115,7 +115,7 @@ fn figure_8_old_entry_on_a_majority_is_not_committed_and_may_be_overwritten() {
 /// Figure 8 (e): once S1 has an entry of its own term on a majority, S5 cannot win, and the entry
 /// of term 2 is committed along with it.
 #[test]
-fn figure_8_entry_of_the_own_term_on_a_majority_commits_all_before_it() {
+fn figure_8_current_term_entry_commits_all_earlier_ones() {
     let mut world = figure_8_c(true);
     assert_eq!(world.raft(1).commit_index(), Index(3));
     assert_eq!(terms_of_machine(&world, 1), [1, 2, 4]);
@@ -152,7 +152,7 @@ fn later_term_makes_a_leader_a_follower() {
 /// §5.2: "Each server will vote for at most one candidate in a given term, on a
 /// first-come-first-served basis". A repeated request gets the same response.
 #[test]
-fn one_vote_a_term_first_come_first_served() {
+fn one_vote_per_term_first_come_first_served() {
     let mut world = World::new(5);
     for candidate in [3, 2, 3] {
         world.inject(candidate, 1, vote(1, (0, 0)));
@@ -210,7 +210,7 @@ fn append_without_its_predecessor_is_rejected_with_a_hint() {
 
 /// §5.3: one round trip per conflicting term, not per entry.
 #[test]
-fn backtracking_takes_one_exchange_a_term() {
+fn backtracking_takes_one_round_trip_per_term() {
     let mut long = vec![1; 500];
     long.extend([2; 500]);
     let mut other = vec![1; 500];
@@ -275,7 +275,7 @@ fn leader_opens_its_term_with_a_no_op() {
 
 /// §5.5: "Raft RPCs are idempotent, so this causes no harm."
 #[test]
-fn repeated_requests_do_no_harm() {
+fn repeated_appends_are_idempotent() {
     let mut world = World::forged(3);
     for _ in 0..3 {
         world.inject(2, 1, append(1, (0, 0), &[1, 1], 1));
@@ -288,7 +288,7 @@ fn repeated_requests_do_no_harm() {
 /// §6: "If a server receives a RequestVote RPC within the minimum election timeout of hearing from a
 /// current leader, it does not update its term or grant its vote."
 #[test]
-fn vote_is_ignored_while_a_leader_is_heard() {
+fn vote_is_ignored_while_the_leader_is_active() {
     let mut world = World::new(3);
     world.elect(1);
     world.tick(2, 14);
@@ -303,7 +303,7 @@ fn vote_is_ignored_while_a_leader_is_heard() {
 
 /// Ongaro thesis §9.6: a node that is in contact with a leader rejects pre-votes.
 #[test]
-fn pre_vote_is_refused_while_a_leader_is_heard() {
+fn pre_vote_is_rejected_while_the_leader_is_active() {
     let mut world = World::new(3);
     world.elect(1);
     for (silence, granted) in [(0, false), (14, false), (1, true)] {
@@ -321,7 +321,7 @@ fn partitioned_node_is_not_disruptive() {
     world.raft_mut(1).campaign();
     world.turn(1);
     world.settle();
-    world.cut_off(3);
+    world.isolate(3);
     for _ in 0..500 {
         world.tick_all(1);
         world.settle();
@@ -338,7 +338,7 @@ fn partitioned_node_is_not_disruptive() {
 /// Ongaro thesis §6.2: "a leader steps down if an election timeout elapses without a successful
 /// round of heartbeats to a majority of its cluster" (here: 600 ms).
 #[test]
-fn leader_without_a_majority_steps_down_and_with_one_stays() {
+fn leader_steps_down_only_without_a_majority() {
     let mut world = World::new(5);
     world.elect(1);
     for id in [2, 3] {

@@ -20,7 +20,7 @@ fn r17_majority_is_more_than_half() {
 }
 
 #[test]
-fn r17_two_of_five_is_no_majority() {
+fn r17_two_of_five_is_not_a_majority() {
     assert_eq!(reached_by_majority([9, 9, 1, 1, 1]), 1);
     assert_eq!(reached_by_majority([9, 9, 9, 1, 1]), 9);
     assert_eq!(reached_by_majority([9, 9, 1, 1]), 1);
@@ -29,7 +29,7 @@ fn r17_two_of_five_is_no_majority() {
 
 #[test]
 #[should_panic(expected = "at most VOTERS_MAX")]
-fn quorum_of_eight_is_a_broken_configuration() {
+fn more_than_seven_voters_is_invalid() {
     assert_eq!(reached_by_majority([0; 8]), 0);
 }
 
@@ -41,7 +41,7 @@ proptest! {
 }
 
 #[test]
-fn tally_is_won_or_lost_exactly_when_nothing_can_change_it() {
+fn tally_is_decided_exactly_when_the_outcome_is_certain() {
     for voters in 1..=7 {
         for granted in 0..=voters {
             for refused in 0..=voters - granted {

@@ -7,7 +7,7 @@ use raftq::types::NodeId;
 use super::world::World;
 
 /// Sets limits so low that they are reached constantly.
-fn tight(config: &mut Config) {
+fn low_limits(config: &mut Config) {
     config.window_entries_max = 6;
     config.inflight_entries_max = 5;
     config.append_bytes_max = 120;
@@ -39,7 +39,7 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let count = [1, 2, 3, 3, 5, 5, 5, 4][usize::try_from(seed % 8).unwrap()];
-        let world = World::tuned(count, seed, tight);
+        let world = World::tuned(count, seed, low_limits);
         Self { world, random: Random(seed), proposed: 0 }
     }
 
@@ -59,14 +59,14 @@ impl Run {
             25..=54 => self.deliver(chaos),
             55..=69 if up => drop(self.world.persist(id)),
             70..=74 if up => drop(self.world.serve_log_read(id)),
-            75..=77 => drop(self.world.deliver_shipment()),
+            75..=77 => drop(self.world.deliver_snapshot()),
             78..=87 if up => self.propose(id),
             88..=90 if up => drop(self.world.read(id)),
             91 if up => {
                 let keep = self.random.below(12) as u64;
                 self.world.compact(id, keep);
             }
-            _ if chaos => self.break_something(id),
+            _ if chaos => self.inject_fault(id),
             _ => {}
         }
     }
@@ -99,7 +99,7 @@ impl Run {
         }
     }
 
-    fn break_something(&mut self, id: u64) {
+    fn inject_fault(&mut self, id: u64) {
         match self.random.below(12) {
             0 | 1 if self.world.is_up(id) => {
                 let keeps = self.random.below(2) == 0;
@@ -110,7 +110,7 @@ impl Run {
                 let other = self.some_node();
                 self.world.cut.insert((id, other));
             }
-            6 => self.world.cut_off(id),
+            6 => self.world.isolate(id),
             7 | 8 => self.world.cut.clear(),
             9 if self.world.is_up(id) => {
                 let other = self.some_node();
@@ -124,8 +124,8 @@ impl Run {
                 self.world.turn(id);
             }
             11 => {
-                if let Some(shipment) = self.world.shipments.pop_back() {
-                    self.world.shipment_failed(&shipment);
+                if let Some(snapshot_transfer) = self.world.transfers.pop_back() {
+                    self.world.fail_transfer(&snapshot_transfer);
                 }
             }
             _ => {}
@@ -143,7 +143,7 @@ impl Run {
         for _ in 0..2_000 {
             self.world.tick_all(1);
             self.world.settle();
-            if self.is_whole() {
+            if self.has_converged() {
                 return;
             }
         }
@@ -151,7 +151,7 @@ impl Run {
         panic!("healed, but not whole: {:#?}", all.collect::<Vec<_>>());
     }
 
-    fn is_whole(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let ids = self.world.ids();
         let Some(leader) = self.world.leader() else { return false };
         let all = self.world.status(leader);

@@ -6,14 +6,14 @@ use raftq::types::{Index, NodeId, Term};
 
 use super::world::{World, vote_reply};
 
-fn quick(config: &mut Config) {
+fn no_election_timeouts(config: &mut Config) {
     config.election_ticks_max = 100_000;
 }
 
 /// Reads wait until the leader commits an entry of its own term, because until then it does not
 /// know the commit index (etcd #7331).
 #[test]
-fn r49_read_waits_for_a_commit_of_the_own_term() {
+fn r49_read_waits_for_a_commit_in_the_current_term() {
     let mut world = World::new(3);
     world.elect(1);
     world.propose(1, "committed, though the others may not know");
@@ -118,11 +118,11 @@ fn read_on_a_follower_sees_what_the_leader_committed() {
 }
 
 #[test]
-fn read_on_a_follower_survives_a_lost_question() {
-    let mut world = World::tuned(3, 1, quick);
+fn follower_read_survives_a_lost_request() {
+    let mut world = World::tuned(3, 1, no_election_timeouts);
     world.elect(1);
     let token = world.read(3);
-    world.lose_wire();
+    world.drop_messages();
     world.tick(3, 15);
     world.settle();
     assert_eq!(world.answers[&token], Some(Index(1)));
@@ -136,10 +136,10 @@ fn read_without_a_leader_is_answered_at_once() {
 }
 
 #[test]
-fn read_at_a_leader_cut_off_is_answered_without_an_index() {
+fn read_on_a_partitioned_leader_is_not_confirmed() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     let token = world.read(1);
     world.tick(1, 59);
     assert!(!world.answers.contains_key(&token));
@@ -148,7 +148,7 @@ fn read_at_a_leader_cut_off_is_answered_without_an_index() {
     // A deposed leader that does not know it yet confirms nothing.
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     let stale = world.read(1);
     world.elect(2);
     world.cut.clear();
@@ -167,7 +167,7 @@ fn single_node_read_needs_no_peers() {
 
 /// Late responses to requests from before a restart must not match new requests.
 #[test]
-fn read_after_a_restart_does_not_take_an_old_answer() {
+fn read_ignores_a_response_from_before_a_restart() {
     let mut world = World::new(3);
     world.elect(1);
     world.read(3);
@@ -198,7 +198,7 @@ fn read_ignores_confirmation_from_before_a_restart() {
     world.inject(1, 3, old);
     let (_, late) = world.take_sent(3).pop().unwrap();
     assert!(matches!(late, Message::AppendReply { term: Term(2), .. }), "{late:?}");
-    world.cut_off(1);
+    world.isolate(1);
     world.elect(2);
     let index = world.propose(2, "committed in term 3").unwrap();
     world.settle();

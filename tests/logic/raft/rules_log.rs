@@ -20,7 +20,7 @@ fn session_of(sent: &[(u64, Message)], to: u64) -> u64 {
     sessions.next_back().expect("something was sent")
 }
 
-fn narrow(config: &mut Config) {
+fn small_window(config: &mut Config) {
     config.election_ticks_max = 100_000;
     config.inflight_entries_max = 4;
     config.append_bytes_max = 80;
@@ -118,7 +118,7 @@ fn r19_leader_counts_itself_only_once_synced() {
 /// The log is truncated only at a conflict. A late, short append must not remove newer entries
 /// (openraft 9540c904, NATS f871570fb).
 #[test]
-fn r20_late_short_append_cuts_nothing_off() {
+fn r20_late_short_append_does_not_truncate() {
     let mut world = World::new(3);
     world.inject(2, 1, append(1, (0, 0), &[1, 1, 1, 1], 0));
     world.inject(2, 1, append(1, (0, 0), &[1, 1], 0));
@@ -130,7 +130,7 @@ fn r20_late_short_append_cuts_nothing_off() {
 
 /// An append that would truncate committed entries is rejected entirely (NATS b2bb911bd).
 #[test]
-fn r21_append_that_conflicts_with_committed_entries_is_refused() {
+fn r21_append_that_conflicts_with_committed_entries_is_rejected() {
     let mut world = World::forged(3);
     world.inject(2, 1, append(1, (0, 0), &[1, 1, 1], 2));
     for message in [append(2, (0, 0), &[2], 0), append(2, (1, 1), &[2, 2], 2)] {
@@ -148,7 +148,7 @@ fn r21_append_that_conflicts_with_committed_entries_is_refused() {
 /// A write that completes after its entries were truncated does not make their replacements durable
 /// (ra 39490978, etcd/raft async_storage_writes_append_aba_race, openraft 2af491fb).
 #[test]
-fn r22_old_write_does_not_confirm_the_new_tail() {
+fn r22_write_from_before_a_truncation_does_not_make_new_entries_durable() {
     let mut world = World::new(3);
     world.inject(2, 1, append(1, (0, 0), &[1, 1, 1], 0));
     assert_eq!(world.node(1).outstanding.as_ref().unwrap().entries.len(), 3);
@@ -176,11 +176,11 @@ fn r22_truncation_lowers_the_durable_index_at_once() {
 
 /// Responses from an earlier replication session are ignored (openraft cecb5de8, fbbf37b1).
 #[test]
-fn r23_answer_to_a_former_session_is_inert() {
+fn r23_response_from_an_old_session_is_ignored() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(2);
-    world.cut_off(3);
+    world.isolate(2);
+    world.isolate(3);
     world.propose(1, "x");
     let old = session_of(&world.take_sent(1), 2);
     world.raft_mut(1).peer_lost(NodeId(2));
@@ -213,7 +213,7 @@ fn r24_term_of_a_compacted_entry_is_unknown() {
 /// A compacted predecessor is committed, so it matches (etcd/raft; openraft 71a290cd treated it as
 /// a conflict).
 #[test]
-fn r25_compacted_predecessor_agrees() {
+fn r25_compacted_predecessor_counts_as_matching() {
     let mut world = World::forged(3);
     world.inject(2, 1, append(1, (0, 0), &[1; 6], 6));
     world.persist(1);
@@ -248,10 +248,10 @@ fn r26_next_index_stays_above_match_index() {
 /// The in-flight byte count is reset with the window (etcd/raft e419ba5).
 #[test]
 fn r27_new_session_has_an_empty_window() {
-    let mut world = World::tuned(3, 1, narrow);
+    let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     for _ in 0..20 {
-        world.cut_off(2);
+        world.isolate(2);
         world.propose_many(1, 8);
         world.settle();
         world.cut.clear();
@@ -266,7 +266,7 @@ fn r27_new_session_has_an_empty_window() {
 /// (etcd/raft `maybeSendAppend`, #14633).
 #[test]
 fn r28_throttled_follower_is_still_probed() {
-    let mut world = World::tuned(3, 1, narrow);
+    let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     world.cut.insert((1, 2));
     world.propose_many(1, 20);
@@ -285,14 +285,14 @@ fn r28_throttled_follower_is_still_probed() {
 /// The result of a log read is used only if the log has not changed (openraft log_stream.md).
 #[test]
 fn r29_log_read_of_another_term_is_not_used() {
-    let mut world = World::tuned(3, 1, narrow);
+    let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
-    world.cut_off(2);
+    world.isolate(2);
     world.propose_many(1, 30);
     world.settle();
     world.cut.clear();
     world.tick(1, 5);
-    world.talk_until(2, |world| !world.node(1).log_reads.is_empty());
+    world.deliver_until(2, |world| !world.node(1).log_reads.is_empty());
     let read = world.nodes.get_mut(&1).unwrap().log_reads.pop_front().unwrap();
     world.take_sent(1);
     world.raft_mut(1).log_read(read.token, Ok(vec![entry(read.from.0, 9)]));
@@ -335,7 +335,7 @@ fn r31_applied_index_stays_within_the_durable_log() {
 /// A leader with a compacted log sends a snapshot to a follower whose progress is unknown (openraft
 /// #1828 livelocked), then continues from the log.
 #[test]
-fn r37_unknown_follower_of_a_compacted_log_gets_a_snapshot() {
+fn r37_follower_with_unknown_progress_gets_a_snapshot_after_compaction() {
     let mut world = World::new(3);
     world.elect(1);
     world.crash(3, false);
@@ -348,7 +348,7 @@ fn r37_unknown_follower_of_a_compacted_log_gets_a_snapshot() {
     let fresh = World::new(3).nodes.remove(&3).unwrap();
     world.nodes.insert(3, fresh);
     world.tick(2, 5);
-    world.talk_until(3, |world| !world.shipments.is_empty());
+    world.deliver_until(3, |world| !world.transfers.is_empty());
     assert_eq!(world.status(2).peers[1].state, PeerState::Snapshot);
     world.settle();
     world.propose(2, "after");
@@ -362,7 +362,7 @@ fn r37_unknown_follower_of_a_compacted_log_gets_a_snapshot() {
 
 /// A proposal over the limit on uncommitted data is rejected entirely. Commits free capacity.
 #[test]
-fn propose_beyond_the_bound_is_refused_whole() {
+fn proposal_above_the_limit_is_rejected_entirely() {
     let mut world = World::tuned(3, 1, |config| {
         config.election_ticks_max = 100_000;
         config.uncommitted_entries_max = 4;
@@ -389,8 +389,8 @@ fn propose_beyond_the_bound_is_refused_whole() {
 
 /// Memory holds a limited number of entries that are committed, applied and durable.
 #[test]
-fn window_keeps_its_bound_and_old_entries_come_from_the_disk() {
-    let mut world = World::tuned(3, 1, narrow);
+fn window_is_bounded_and_old_entries_are_read_from_disk() {
+    let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     world.propose_many(1, 40);
     world.settle();
@@ -408,7 +408,7 @@ fn window_keeps_its_bound_and_old_entries_come_from_the_disk() {
 
 /// Unapplied entries are also evicted when they exceed the byte limit, and are reread from disk.
 #[test]
-fn window_keeps_its_weight_when_applying_falls_behind() {
+fn window_bytes_stay_bounded_when_applying_lags() {
     let mut world = World::tuned(3, 1, |config| {
         config.election_ticks_max = 100_000;
         config.apply_entries_max = 1;
@@ -447,14 +447,14 @@ fn large_applied_entries_are_evicted_and_reach_a_lagging_follower_from_disk() {
 /// The log is compacted between a read request and its result.
 #[test]
 fn log_read_of_a_released_entry_leads_to_a_snapshot() {
-    let mut world = World::tuned(3, 1, narrow);
+    let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
-    world.cut_off(2);
+    world.isolate(2);
     world.propose_many(1, 30);
     world.settle();
     world.cut.clear();
     world.tick(1, 5);
-    world.talk_until(2, |world| !world.node(1).log_reads.is_empty());
+    world.deliver_until(2, |world| !world.node(1).log_reads.is_empty());
     let token = world.nodes.get_mut(&1).unwrap().log_reads.pop_front().unwrap().token;
     world.compact(1, 3);
     world.raft_mut(1).log_read(token, Err(LogGone { first_index: Index(29) }));

@@ -18,7 +18,7 @@ fn meta(index: u64, term: u64) -> SnapshotMeta {
 /// A log that does not hold the snapshot's last entry with the same term is discarded whole (Raft
 /// paper, Figure 13, rule 7; hashicorp/raft #697, openraft 674e78aa keep the tail).
 #[test]
-fn r32_install_over_another_term_discards_the_whole_log() {
+fn r32_conflicting_snapshot_discards_the_whole_log() {
     let mut world = World::forged(3).holding(&[&[1, 1, 1, 1, 1], &[], &[]], &[1, 3, 3]);
     world.inject(2, 1, append(3, (1, 1), &[], 1));
     world.persist(1);
@@ -37,7 +37,7 @@ fn r32_install_over_another_term_discards_the_whole_log() {
 
 /// A log that contains the snapshot's last entry is kept (Figure 13, rule 6).
 #[test]
-fn r32_install_over_the_same_entry_keeps_the_log() {
+fn r32_matching_snapshot_keeps_the_log() {
     let mut world = World::with_logs(&[&[1, 1, 1, 1, 1], &[], &[]], &[1, 1, 1]);
     let peers: Vec<u64> = vec![2, 3];
     for id in peers {
@@ -53,7 +53,7 @@ fn r32_install_over_the_same_entry_keeps_the_log() {
 
 /// After a crash between storing the snapshot and resetting the log, startup discards the log.
 #[test]
-fn r32_crash_before_the_reset_is_durable_resets_at_start() {
+fn r32_interrupted_log_reset_is_repeated_at_startup() {
     let mut world = World::forged(3).holding(&[&[1, 1, 1, 1, 1], &[], &[]], &[1, 3, 3]);
     world.inject(2, 1, append(3, (1, 1), &[], 1));
     world.persist(1);
@@ -86,7 +86,7 @@ fn r33_older_or_contradicting_snapshot_is_not_installed() {
 }
 
 #[test]
-fn snapshot_of_another_cluster_is_refused() {
+fn snapshot_of_another_cluster_is_rejected() {
     let mut world = World::new(3);
     world.inject(2, 1, append(1, (0, 0), &[], 0));
     let mut configuration = super::world::configuration(3);
@@ -165,10 +165,10 @@ fn r39_new_term_aborts_transfers_and_an_offer_ends_a_candidacy() {
     world.compact(1, 0);
     world.start(3);
     world.tick(1, 5);
-    world.talk_until(3, |world| !world.shipments.is_empty());
+    world.deliver_until(3, |world| !world.transfers.is_empty());
     world.inject(2, 1, append(7, (0, 0), &[], 0));
     assert_eq!(world.node(1).aborted, [NodeId(3)]);
-    assert!(world.shipments.is_empty());
+    assert!(world.transfers.is_empty());
 
     let mut world = World::new(3);
     world.raft_mut(1).campaign();
@@ -184,23 +184,23 @@ fn r39_new_term_aborts_transfers_and_an_offer_ends_a_candidacy() {
 
 /// A failed transfer is retried after a delay, unless the follower no longer needs it.
 #[test]
-fn snapshot_transfer_that_fails_begins_again_after_a_pause() {
+fn failed_snapshot_transfer_is_retried_after_a_pause() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(3);
+    world.isolate(3);
     world.propose_many(1, 9);
     world.settle();
     world.compact(1, 0);
     world.cut.clear();
     world.tick(1, 5);
-    world.talk_until(3, |world| !world.shipments.is_empty());
-    let shipment = world.shipments.pop_front().unwrap();
-    world.shipment_failed(&shipment);
+    world.deliver_until(3, |world| !world.transfers.is_empty());
+    let snapshot_transfer = world.transfers.pop_front().unwrap();
+    world.fail_transfer(&snapshot_transfer);
     world.tick(1, 50);
-    assert!(world.shipments.is_empty());
+    assert!(world.transfers.is_empty());
     world.settle();
     world.tick(1, 60);
-    assert_eq!(world.shipments.len(), 1);
+    assert_eq!(world.transfers.len(), 1);
     world.settle();
     world.tick(1, 5);
     world.settle();
@@ -211,7 +211,7 @@ fn snapshot_transfer_that_fails_begins_again_after_a_pause() {
 /// Startup fails if the machine's index is below its snapshot's index (dragonboat #156, #369).
 #[test]
 #[should_panic(expected = "its snapshot claims")]
-fn r42_machine_behind_its_snapshot_stops_the_start() {
+fn r42_applied_index_behind_the_snapshot_panics_at_startup() {
     let mut world = World::new(1);
     world.elect(1);
     world.propose_many(1, 9);
@@ -224,7 +224,7 @@ fn r42_machine_behind_its_snapshot_stops_the_start() {
 
 #[test]
 #[should_panic(expected = "neither in the log nor in the snapshot")]
-fn gap_between_snapshot_and_log_stops_the_start() {
+fn gap_between_snapshot_and_log_panics_at_startup() {
     let mut boot = raftq::raft::core::Boot::empty(super::world::configuration(1));
     boot.first_index = Index(5);
     boot.last_index = Index(4);
@@ -237,7 +237,7 @@ fn gap_between_snapshot_and_log_stops_the_start() {
 fn r56_proposals_carry_the_term_they_were_accepted_in() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     let index = world.propose(1, "lost").unwrap();
     let term = world.raft(1).term();
     assert_eq!(world.raft(1).term_at(index), Some(term));
@@ -256,7 +256,7 @@ fn r56_proposals_carry_the_term_they_were_accepted_in() {
 /// During a transfer the leader rejects proposals. It tells the target to campaign only when the
 /// whole log is synced on both nodes (hashicorp #581, ra #636, openraft #1805).
 #[test]
-fn r57_target_of_a_transfer_holds_the_whole_log_first() {
+fn r57_transfer_target_catches_up_first() {
     let mut world = World::tuned(3, 3, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);
@@ -289,7 +289,7 @@ fn r57_target_of_a_transfer_holds_the_whole_log_first() {
 
 /// A target that lacks an entry is not told to campaign, even if the leader's log is durable.
 #[test]
-fn r57_lagging_target_gets_no_timeout_now() {
+fn r57_lagging_target_is_not_sent_timeout_now() {
     let mut world = World::new(3);
     world.elect(1);
     world.cut.insert((1, 3));
@@ -309,7 +309,7 @@ fn r57_lagging_target_gets_no_timeout_now() {
 
 /// A transfer to an unresponsive target is abandoned after an election timeout.
 #[test]
-fn transfer_to_a_dead_target_is_given_up() {
+fn transfer_to_a_dead_target_is_aborted() {
     let mut world = World::tuned(3, 3, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);
@@ -327,7 +327,7 @@ fn transfer_to_a_dead_target_is_given_up() {
 
 /// Voters in contact with the leader still vote in an election that the leader requested.
 #[test]
-fn transfer_needs_no_timeout_of_the_other_voters() {
+fn transfer_does_not_wait_for_election_timeouts() {
     let mut world = World::new(5);
     world.elect(1);
     assert_eq!(world.raft_mut(1).transfer(Some(NodeId(4))), Ok(NodeId(4)));

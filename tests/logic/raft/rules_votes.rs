@@ -7,11 +7,11 @@ use raftq::types::{Index, NodeId, Term, Ticks};
 use super::world::{World, append, pre_vote, vote, vote_reply};
 
 /// Every timeout is exactly 15 ticks.
-fn sharp(config: &mut Config) {
+fn fixed_timeouts(config: &mut Config) {
     config.election_ticks_max = config.election_ticks_min;
 }
 
-fn hard(world: &World, id: u64) -> (u64, Option<u64>) {
+fn term_and_vote(world: &World, id: u64) -> (u64, Option<u64>) {
     let status = world.status(id);
     (status.term.0, status.vote.map(|id| id.0))
 }
@@ -19,7 +19,7 @@ fn hard(world: &World, id: u64) -> (u64, Option<u64>) {
 /// Term and vote are synced before the response (etcd/raft 9d2a465, NATS bf8ebe7dd), and stepping
 /// down does not clear the vote.
 #[test]
-fn r01_vote_leaves_only_once_durable_and_is_kept_for_its_term() {
+fn r01_vote_is_sent_only_when_durable_and_binds_its_term() {
     let mut world = World::new(3);
     world.inject(2, 1, vote(1, (0, 0)));
     assert!(world.take_sent(1).is_empty());
@@ -27,7 +27,7 @@ fn r01_vote_leaves_only_once_durable_and_is_kept_for_its_term() {
     assert_eq!(world.take_sent(1), [(2, vote_reply(1, true))]);
     world.inject(2, 1, append(1, (0, 0), &[], 0));
     world.inject(3, 1, vote(1, (9, 1)));
-    assert_eq!(hard(&world, 1), (1, Some(2)));
+    assert_eq!(term_and_vote(&world, 1), (1, Some(2)));
     assert_eq!(world.take_sent(1).last(), Some(&(3, vote_reply(1, false))));
 }
 
@@ -36,12 +36,12 @@ fn r01_vote_leaves_only_once_durable_and_is_kept_for_its_term() {
 fn r01_leader_that_steps_down_keeps_its_vote() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     world.tick(1, 100);
     assert_eq!(world.raft(1).role(), Role::Follower);
-    assert_eq!(hard(&world, 1), (1, Some(1)));
+    assert_eq!(term_and_vote(&world, 1), (1, Some(1)));
     world.cut.clear();
-    world.lose_wire();
+    world.drop_messages();
     world.inject(2, 1, vote(1, (9, 9)));
     assert_eq!(world.take_sent(1), [(2, vote_reply(1, false))]);
 }
@@ -53,7 +53,7 @@ fn r01_unsynced_vote_is_never_sent() {
     world.inject(2, 1, vote(1, (0, 0)));
     world.crash(1, false);
     world.start(1);
-    assert_eq!(hard(&world, 1), (0, None));
+    assert_eq!(term_and_vote(&world, 1), (0, None));
     assert!(world.wire.is_empty());
 }
 
@@ -69,7 +69,7 @@ fn r02_term_and_vote_are_in_one_batch() {
 
 /// A term is durable no later than its entries (openraft io_ordering.md).
 #[test]
-fn r03_term_is_in_the_batch_of_its_first_entries() {
+fn r03_term_is_persisted_with_its_first_entries() {
     let mut world = World::new(3);
     world.inject(2, 1, append(5, (0, 0), &[5, 5], 0));
     let batch = world.node(1).outstanding.clone().unwrap();
@@ -79,26 +79,26 @@ fn r03_term_is_in_the_batch_of_its_first_entries() {
 
 /// A rejection with a later term updates the term but never the vote (openraft b06cbb37).
 #[test]
-fn r04_refusal_of_a_later_term_updates_term_not_vote() {
+fn r04_rejection_from_a_later_term_updates_the_term_not_the_vote() {
     let mut world = World::new(3);
     world.raft_mut(1).campaign();
     world.inject(2, 1, Message::PreVoteReply { term: Term(1), granted: true });
     world.persist(1);
     assert_eq!(world.raft(1).role(), Role::Candidate);
     world.inject(2, 1, vote_reply(9, false));
-    assert_eq!((world.raft(1).role(), hard(&world, 1)), (Role::Follower, (9, None)));
+    assert_eq!((world.raft(1).role(), term_and_vote(&world, 1)), (Role::Follower, (9, None)));
 }
 
 /// A pre-vote does not change the voter's term, vote or timer (canonical/raft #196, ra bbd00102,
 /// hashicorp/raft #609).
 #[test]
 fn r05_pre_vote_has_no_side_effect() {
-    let mut world = World::tuned(3, 1, sharp);
+    let mut world = World::tuned(3, 1, fixed_timeouts);
     world.tick(1, 14);
     world.inject(2, 1, pre_vote(1, (0, 0)));
     let reply = Message::PreVoteReply { term: Term(1), granted: true };
     assert_eq!(world.take_sent(1), [(2, reply)]);
-    assert_eq!(hard(&world, 1), (0, None));
+    assert_eq!(term_and_vote(&world, 1), (0, None));
     assert!(world.node(1).outstanding.is_none());
     world.tick(1, 1);
     assert_eq!(world.raft(1).role(), Role::PreCandidate, "the pre-vote moved the timer");
@@ -106,7 +106,7 @@ fn r05_pre_vote_has_no_side_effect() {
 
 /// A pre-vote response is never counted as a vote (canonical/raft #196).
 #[test]
-fn r05_pre_vote_reply_is_no_vote() {
+fn r05_pre_vote_reply_does_not_count_as_a_vote() {
     let mut world = World::new(5);
     world.raft_mut(1).campaign();
     for voter in [2, 3] {
@@ -123,7 +123,7 @@ fn r05_pre_vote_reply_is_no_vote() {
 /// A node adopts the later term of a pre-vote rejection. Otherwise it would be rejected forever
 /// (openraft #1796, canonical/raft #279).
 #[test]
-fn r06_refused_pre_vote_brings_the_later_term() {
+fn r06_rejected_pre_vote_updates_the_term() {
     let mut world = World::with_logs(&[&[1], &[1], &[1]], &[1, 6, 6]);
     world.raft_mut(1).campaign();
     world.turn(1);
@@ -139,29 +139,29 @@ fn r06_refused_pre_vote_brings_the_later_term() {
 fn r07_former_leader_can_be_elected_again() {
     let mut world = World::new(3);
     world.elect(1);
-    world.cut_off(1);
+    world.isolate(1);
     world.tick(1, 100);
     assert_eq!(world.raft(1).role(), Role::Follower);
     world.cut.clear();
-    world.lose_wire();
+    world.drop_messages();
     world.elect(1);
     assert_eq!(world.raft(1).term(), Term(2));
 }
 
 /// Only a vote that is granted restarts the election timeout (NATS 5fe8be82d).
 #[test]
-fn r08_refused_vote_does_not_restart_the_timeout() {
-    let mut world = World::tuned(3, 1, sharp).holding(&[&[1], &[], &[]], &[1, 1, 1]);
+fn r08_rejected_vote_does_not_restart_the_timeout() {
+    let mut world = World::tuned(3, 1, fixed_timeouts).holding(&[&[1], &[], &[]], &[1, 1, 1]);
     world.tick(1, 14);
     world.inject(2, 1, vote(2, (0, 0)));
-    assert_eq!(hard(&world, 1), (2, None));
+    assert_eq!(term_and_vote(&world, 1), (2, None));
     world.tick(1, 1);
     assert_eq!(world.raft(1).role(), Role::PreCandidate, "the refused vote moved the timer");
 }
 
 #[test]
 fn r08_granted_vote_restarts_the_timeout() {
-    let mut world = World::tuned(3, 1, sharp);
+    let mut world = World::tuned(3, 1, fixed_timeouts);
     world.tick(1, 14);
     world.inject(2, 1, vote(1, (0, 0)));
     world.persist(1);
@@ -182,7 +182,7 @@ fn r09_reply_carries_the_updated_term() {
 
 /// Pre-vote responses are ignored once the election has started (openraft 511f33c7).
 #[test]
-fn r11_late_pre_vote_replies_are_inert() {
+fn r11_late_pre_vote_replies_are_ignored() {
     let mut world = World::new(3);
     world.elect(1);
     let before = world.status(1);
@@ -338,7 +338,7 @@ fn r63_slow_syncs_delay_an_election_but_do_not_prevent_it() {
 #[test]
 fn r63_late_vote_counts_only_within_its_term() {
     for (term, leaders) in [(1, vec![1]), (2, vec![])] {
-        let mut world = World::tuned(3, 1, sharp);
+        let mut world = World::tuned(3, 1, fixed_timeouts);
         world.tick(1, 15);
         world.inject(2, 1, Message::PreVoteReply { term: Term(1), granted: true });
         world.persist(1);

@@ -38,7 +38,7 @@ pub(crate) struct Packet {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Shipment {
+pub(crate) struct SnapshotTransfer {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) term: Term,
@@ -52,13 +52,13 @@ pub(crate) struct World {
     pub(crate) wire: VecDeque<Packet>,
     /// If set, records every message sent.
     pub(crate) trace: Option<Vec<Packet>>,
-    pub(crate) shipments: VecDeque<Shipment>,
+    pub(crate) transfers: VecDeque<SnapshotTransfer>,
     /// Directed links that drop all messages.
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// Read results by token.
     pub(crate) answers: BTreeMap<u64, Option<Index>>,
     /// The minimum index that each pending read must return.
-    floors: BTreeMap<u64, Index>,
+    read_floors: BTreeMap<u64, Index>,
     leaders: BTreeMap<Term, NodeId>,
     committed: BTreeMap<Index, Entry>,
     high_commit: Index,
@@ -83,14 +83,14 @@ pub(crate) fn configuration(count: u64) -> Configuration {
 }
 
 /// Sets timeouts so long that they never expire.
-fn patient(config: &mut Config) {
+fn endless_timeouts(config: &mut Config) {
     config.election_ticks_max = 100_000;
 }
 
 impl World {
     /// Creates a cluster whose nodes campaign only on request.
     pub(crate) fn new(count: u64) -> Self {
-        Self::tuned(count, 1, patient)
+        Self::tuned(count, 1, endless_timeouts)
     }
 
     /// Creates a cluster plus nodes that are not members.
@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Creates empty nodes that have not contacted each other.
-    pub(crate) fn strangers(count: u64) -> Self {
+    pub(crate) fn unconnected(count: u64) -> Self {
         let mut world = Self::new(count);
         world.configuration.cluster = ClusterId::default();
         world.ids().into_iter().for_each(|id| world.restart(id));
@@ -118,10 +118,10 @@ impl World {
             nodes: BTreeMap::new(),
             wire: VecDeque::new(),
             trace: None,
-            shipments: VecDeque::new(),
+            transfers: VecDeque::new(),
             cut: BTreeSet::new(),
             answers: BTreeMap::new(),
-            floors: BTreeMap::new(),
+            read_floors: BTreeMap::new(),
             leaders: BTreeMap::new(),
             committed: BTreeMap::new(),
             high_commit: Index(0),
@@ -178,11 +178,11 @@ impl World {
             node.disk.write(batch);
         }
         // The sender of a snapshot sees its connection break.
-        let shipments = std::mem::take(&mut self.shipments);
-        let (lost, left): (VecDeque<Shipment>, _) =
-            shipments.into_iter().partition(|s| s.to == id || s.from == id);
-        self.shipments = left;
-        lost.iter().for_each(|shipment| self.shipment_failed(shipment));
+        let transfers = std::mem::take(&mut self.transfers);
+        let (lost, left): (VecDeque<SnapshotTransfer>, _) =
+            transfers.into_iter().partition(|s| s.to == id || s.from == id);
+        self.transfers = left;
+        lost.iter().for_each(|snapshot_transfer| self.fail_transfer(snapshot_transfer));
     }
 
     pub(crate) fn restart(&mut self, id: u64) {
@@ -303,13 +303,16 @@ impl World {
         node.log_reads.extend(effects.read_log);
         for to in effects.abort_snapshots {
             node.aborted.push(to);
-            self.shipments.retain(|shipment| shipment.from != id || shipment.to != to.0);
+            self.transfers.retain(|snapshot_transfer| {
+                snapshot_transfer.from != id || snapshot_transfer.to != to.0
+            });
         }
         for order in effects.send_snapshot {
-            self.ship(id, order);
+            self.start_transfer(id, order);
         }
         for ready in effects.reads {
-            let floor = self.floors.remove(&ready.token).expect("answered twice, or never asked");
+            let floor =
+                self.read_floors.remove(&ready.token).expect("answered twice, or never asked");
             if let Some(index) = ready.index {
                 assert!(index >= floor, "read at {index} misses {floor}, committed before it");
             }
@@ -317,12 +320,12 @@ impl World {
         }
     }
 
-    fn ship(&mut self, from: u64, order: SendSnapshot) {
+    fn start_transfer(&mut self, from: u64, order: SendSnapshot) {
         let snapshot = self.nodes[&from].disk.snapshot.clone();
         let (meta, machine) = snapshot.expect("the log was released without a snapshot");
         assert!(meta.index >= order.index_min, "the snapshot does not reach the log");
         let (to, term) = (order.to.0, order.term);
-        self.shipments.push_back(Shipment { from, to, term, meta, machine });
+        self.transfers.push_back(SnapshotTransfer { from, to, term, meta, machine });
     }
 
     pub(crate) fn tick(&mut self, id: u64, ticks: u64) {
@@ -387,11 +390,11 @@ impl World {
     }
 
     /// Delivers the oldest snapshot in transit, starting with its offer.
-    pub(crate) fn deliver_shipment(&mut self) -> bool {
-        let Some(shipment) = self.shipments.pop_front() else { return false };
-        let Shipment { from, to, term, meta, machine } = shipment.clone();
+    pub(crate) fn deliver_snapshot(&mut self) -> bool {
+        let Some(snapshot_transfer) = self.transfers.pop_front() else { return false };
+        let SnapshotTransfer { from, to, term, meta, machine } = snapshot_transfer.clone();
         if self.cut.contains(&(from, to)) || !self.is_up(to) {
-            self.shipment_failed(&shipment);
+            self.fail_transfer(&snapshot_transfer);
             return true;
         }
         self.nodes.get_mut(&to).unwrap().offers.clear();
@@ -401,10 +404,10 @@ impl World {
         match offer {
             Some((_, _, Offer::Wanted)) => {
                 self.receive_snapshot(from, to, &meta, machine);
-                self.shipment_ended(&shipment, true);
+                self.finish_transfer(&snapshot_transfer, true);
             }
-            Some((_, _, Offer::Held)) => self.shipment_ended(&shipment, true),
-            Some((_, _, Offer::Stale(_))) | None => self.shipment_failed(&shipment),
+            Some((_, _, Offer::Held)) => self.finish_transfer(&snapshot_transfer, true),
+            Some((_, _, Offer::Stale(_))) | None => self.fail_transfer(&snapshot_transfer),
         }
         true
     }
@@ -425,18 +428,18 @@ impl World {
         self.turn(to);
     }
 
-    pub(crate) fn shipment_failed(&mut self, shipment: &Shipment) {
-        self.shipment_ended(shipment, false);
+    pub(crate) fn fail_transfer(&mut self, snapshot_transfer: &SnapshotTransfer) {
+        self.finish_transfer(snapshot_transfer, false);
     }
 
-    fn shipment_ended(&mut self, shipment: &Shipment, well: bool) {
-        if !self.is_up(shipment.from) {
+    fn finish_transfer(&mut self, snapshot_transfer: &SnapshotTransfer, well: bool) {
+        if !self.is_up(snapshot_transfer.from) {
             return;
         }
         let failed = Err(raftq::raft::core::SendError);
-        let outcome = if well { Ok(shipment.meta.index) } else { failed };
-        self.raft_mut(shipment.from).snapshot_sent(NodeId(shipment.to), outcome);
-        self.turn(shipment.from);
+        let outcome = if well { Ok(snapshot_transfer.meta.index) } else { failed };
+        self.raft_mut(snapshot_transfer.from).snapshot_sent(NodeId(snapshot_transfer.to), outcome);
+        self.turn(snapshot_transfer.from);
     }
 
     /// Snapshots a node's machine and keeps only the last `keep` log entries.
@@ -470,7 +473,7 @@ impl World {
                 self.deliver(0);
                 busy = true;
             }
-            busy |= self.deliver_shipment();
+            busy |= self.deliver_snapshot();
             if !busy {
                 return;
             }
@@ -479,7 +482,7 @@ impl World {
     }
 
     /// Delivers messages and syncs node `id` until `happened` returns true.
-    pub(crate) fn talk_until(&mut self, id: u64, happened: impl Fn(&Self) -> bool) {
+    pub(crate) fn deliver_until(&mut self, id: u64, happened: impl Fn(&Self) -> bool) {
         for _ in 0..1_000 {
             if happened(self) {
                 return;
@@ -524,7 +527,7 @@ impl World {
     pub(crate) fn read(&mut self, id: u64) -> u64 {
         self.tokens += 1;
         let token = self.tokens;
-        self.floors.insert(token, self.high_commit);
+        self.read_floors.insert(token, self.high_commit);
         self.raft_mut(id).read(token);
         self.turn(id);
         token
@@ -538,11 +541,11 @@ impl World {
         sent.into_iter().map(|packet| (packet.to, packet.message)).collect()
     }
 
-    pub(crate) fn lose_wire(&mut self) {
+    pub(crate) fn drop_messages(&mut self) {
         self.wire.clear();
     }
 
-    pub(crate) fn cut_off(&mut self, id: u64) {
+    pub(crate) fn isolate(&mut self, id: u64) {
         for other in self.ids() {
             self.cut.insert((id, other));
             self.cut.insert((other, id));

@@ -38,7 +38,7 @@ fn attempts(world: &World, numbers: &[u16]) -> Vec<u32> {
 }
 
 #[test]
-fn worker_that_restarts_again_charges_only_who_was_there_before() {
+fn repeated_worker_restart_blames_only_earlier_jobs() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1, 2]);
@@ -59,7 +59,7 @@ fn worker_that_restarts_again_charges_only_who_was_there_before() {
 }
 
 #[test]
-fn worker_that_is_lost_charges_only_who_was_there_before() {
+fn worker_loss_after_a_restart_blames_only_earlier_jobs() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1]);
@@ -76,7 +76,7 @@ fn worker_that_is_lost_charges_only_who_was_there_before() {
 
 /// A rejected registration must not take jobs from the existing worker with that name.
 #[test]
-fn registration_that_is_refused_gives_nothing_back() {
+fn rejected_registration_releases_no_jobs() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1]);

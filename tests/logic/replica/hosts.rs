@@ -11,7 +11,7 @@ fn submit(world: &mut World, number: u16, bytes: usize) {
 fn findings(world: &mut World) -> Vec<(String, Option<NodeId>)> {
     world.answers.clear();
     world.turn(vec![world.ask(0, Request::GetHealth { local: false })]);
-    let [Reply::Health { findings, .. }] = &world.heard(0)[..] else { panic!("no response") };
+    let [Reply::Health { findings, .. }] = &world.responses(0)[..] else { panic!("no response") };
     findings.iter().map(|it| (it.kind.clone(), it.node)).collect()
 }
 
@@ -21,13 +21,13 @@ fn jobs_are_accepted_and_started_while_a_majority_has_room() {
     world.turn(vec![Input::PeerDiskShort(NodeId(2))]);
     world.turn(vec![world.ask(1, Request::SubmitJob(job(1)))]);
     world.turns(2);
-    assert!(matches!(world.heard(1)[..], [Reply::Submitted(_)]));
+    assert!(matches!(world.responses(1)[..], [Reply::Submitted(_)]));
     assert_eq!(findings(&mut world), [("disk_full".into(), Some(NodeId(2)))]);
 
     world.turn(vec![Input::PeerDiskShort(NodeId(3))]);
     submit(&mut world, 2, 1);
     assert!(
-        matches!(&world.heard(2)[..], [Reply::Refused(it)] if it.code == Code::ResourceExhausted)
+        matches!(&world.responses(2)[..], [Reply::Refused(it)] if it.code == Code::ResourceExhausted)
     );
     world.register(1);
     assert_eq!(world.job(job(1).id).0, Status::Running, "the queue must be able to drain");
@@ -42,10 +42,10 @@ fn large_submit_waits_outside_the_log_and_is_then_rejected() {
     let last_index = world.replica.raft().last_index();
     submit(&mut world, 2, 600_000);
     world.turns(240);
-    assert_eq!(world.heard(2), []);
+    assert_eq!(world.responses(2), []);
     world.turns(10);
     assert!(
-        matches!(&world.heard(2)[..], [Reply::Refused(it)] if it.code == Code::ResourceExhausted && !it.unknown)
+        matches!(&world.responses(2)[..], [Reply::Refused(it)] if it.code == Code::ResourceExhausted && !it.unknown)
     );
     assert_eq!(world.replica.raft().last_index(), last_index);
     assert!(findings(&mut world).contains(&("saturated".into(), None)));

@@ -23,14 +23,14 @@ pub(crate) fn leader(known: &[(u64, Level)]) -> World {
     let turn = Turn { now: Ticks(0), wall: Millis(1000) };
     world.replica = Replica::new(config, boot, Machine::new(), turn);
     (world.log, world.keeps_log, world.waiting) = (vec![entry], true, Vec::new());
-    known.iter().for_each(|(id, level)| world.waiting.push(knows(*id, *level, None)));
+    known.iter().for_each(|(id, level)| world.waiting.push(peer_supports(*id, *level, None)));
     world.turns(300);
     assert_eq!(world.replica.raft().role(), Role::Leader);
     world
 }
 
 /// A peer connects. `holds` is the index at which its log records a hold on the level, if any.
-fn knows(id: u64, level: Level, holds: Option<Index>) -> Input<u64> {
+fn peer_supports(id: u64, level: Level, holds: Option<Index>) -> Input<u64> {
     let who = NodeId(id);
     let met = Met {
         dir: Some(dir(who)),
@@ -48,18 +48,18 @@ fn level(world: &World) -> Level {
 
 /// U3: the level rises only after every member has supported it for some time.
 #[test]
-fn level_rises_when_every_member_has_known_the_next_one_for_ten_seconds() {
+fn level_rises_after_all_members_support_it_for_ten_seconds() {
     let mut world = leader(&[(2, Level(2))]);
     world.turns(2000);
     assert_eq!(level(&world), Level::FIRST, "node 3 has said nothing");
     assert_eq!(world.replica.cluster_status().level_waits_for, [NodeId(3)]);
-    world.turn(vec![knows(3, Level(2), None)]);
+    world.turn(vec![peer_supports(3, Level(2), None)]);
     world.turns(900);
     // The node returns with an older version, which invalidates its earlier report.
     world.turn(vec![Input::PeerLost(NodeId(3))]);
     world.turns(500);
     assert_eq!(level(&world), Level::FIRST);
-    world.turn(vec![knows(3, Level(2), None)]);
+    world.turn(vec![peer_supports(3, Level(2), None)]);
     world.turns(990);
     assert_eq!(level(&world), Level::FIRST);
     world.turns(40);
@@ -70,22 +70,22 @@ fn level_rises_when_every_member_has_known_the_next_one_for_ten_seconds() {
 }
 
 #[test]
-fn level_that_is_held_stays_until_it_is_released() {
+fn held_level_stays_until_released() {
     let both = [(2, Level(2)), (3, Level(2))];
     let mut world = leader(&both);
     world.turn(vec![world.ask(8, Request::HoldLevel { hold: true })]);
-    assert_eq!(world.heard(8), [Reply::LevelHeld { hold: true }]);
+    assert_eq!(world.responses(8), [Reply::LevelHeld { hold: true }]);
     world.turns(3000);
     assert_eq!(level(&world), Level::FIRST);
     assert!(world.replica.cluster_status().level_is_held);
     world.turn(vec![world.ask(9, Request::HoldLevel { hold: false })]);
-    assert_eq!(world.heard(9), [Reply::LevelHeld { hold: false }]);
+    assert_eq!(world.responses(9), [Reply::LevelHeld { hold: false }]);
     world.turns(1100);
     assert_eq!(level(&world), Level(2));
 }
 
 #[test]
-fn newer_schedules_and_the_count_of_missed_slots_wait_for_their_level() {
+fn newer_cron_features_require_their_level() {
     for (known, missed) in [(Level::FIRST, 1), (Level::CORRECTIONS, 4)] {
         let mut world = leader(&[(2, known), (3, known)]);
         world.turns(6000);
@@ -103,10 +103,10 @@ fn newer_schedules_and_the_count_of_missed_slots_wait_for_their_level() {
 
 /// A snapshot written by an older version omits the hold, but the other members remember it.
 #[test]
-fn level_is_held_too_if_only_another_member_remembers() {
+fn level_hold_is_restored_from_another_member() {
     let mut world = leader(&[(2, Level(2))]);
     let since = world.replica.raft().configuration_index();
-    world.turn(vec![knows(3, Level(2), Some(since))]);
+    world.turn(vec![peer_supports(3, Level(2), Some(since))]);
     world.turns(3000);
     assert_eq!(level(&world), Level::FIRST);
     assert!(world.replica.raft().configuration().is_held, "it is in the log again");
@@ -121,10 +121,10 @@ fn released_level_rises_despite_stale_holds() {
     let mut world = leader(&[(2, Level(2))]);
     for (waiter, hold) in [(8, true), (9, false)] {
         world.turn(vec![world.ask(waiter, Request::HoldLevel { hold })]);
-        assert_eq!(world.heard(waiter), [Reply::LevelHeld { hold }]);
+        assert_eq!(world.responses(waiter), [Reply::LevelHeld { hold }]);
     }
     let released = world.replica.raft().configuration_index();
-    world.turn(vec![knows(3, Level(2), Some(released.prev()))]);
+    world.turn(vec![peer_supports(3, Level(2), Some(released.prev()))]);
     assert!(!world.replica.cluster_status().level_is_held);
     world.turns(1100);
     assert_eq!(level(&world), Level(2));
@@ -132,7 +132,7 @@ fn released_level_rises_despite_stale_holds() {
 
 /// U2: a feature of a higher level is rejected by name in every kind of request.
 #[test]
-fn option_of_a_higher_level_is_refused_until_the_level_has_risen() {
+fn newer_option_is_rejected_until_the_level_rises() {
     let options = Options { interruptions: Some(1), ..Options::default() };
     let asks = |number| NewJob { options: Options::shared(options.clone()), ..job(number) };
     let mut world = leader(&[(2, Level(2)), (3, Level(2))]);
@@ -143,20 +143,20 @@ fn option_of_a_higher_level_is_refused_until_the_level_has_risen() {
     ]);
     let says_why = |text: &str| text.contains("level 2") && text.contains("level 1");
     for waiter in [1, 3] {
-        let heard = world.heard(waiter);
+        let heard = world.responses(waiter);
         assert!(matches!(&heard[..], [Reply::Refused(no)] if says_why(&no.message)), "{heard:?}");
     }
-    let heard = world.heard(2);
+    let heard = world.responses(2);
     let [Reply::SubmittedBatch(results)] = &heard[..] else { panic!("{heard:?}") };
     assert!(results[0].as_ref().is_err_and(|no| says_why(&no.message)) && results[1].is_ok());
     world.turns(1100);
     world.turn(vec![world.ask(4, Request::SubmitJob(asks(1)))]);
-    assert!(matches!(&world.heard(4)[..], [Reply::Submitted(_)]), "{:?}", world.heard(4));
+    assert!(matches!(&world.responses(4)[..], [Reply::Submitted(_)]), "{:?}", world.responses(4));
 }
 
 /// U7: as a last resort the node stops, and discards the turn's other output.
 #[test]
-fn entry_that_is_not_understood_ends_the_node_by_name() {
+fn unknown_entry_stops_the_node_with_a_reason() {
     let mut world = leader(&[]);
     let next = world.replica.raft().last_index().next();
     let term = Term(world.replica.raft().term().0 + 1);
@@ -171,7 +171,7 @@ fn entry_that_is_not_understood_ends_the_node_by_name() {
         session: 1,
         round: 1,
     };
-    let message = world.said(NodeId(2), append);
+    let message = world.peer_message(NodeId(2), append);
     let turn = Turn { now: Ticks(world.now + 1), wall: Millis(9000) };
     let mut output = world.replica.turn(turn, [message]);
     while output.unknown.is_none() {
@@ -185,7 +185,7 @@ fn entry_that_is_not_understood_ends_the_node_by_name() {
 
 /// An older version could not read the entry, and rejecting the report would rerun the job.
 #[test]
-fn report_is_proposed_without_its_layout_until_the_level_has_risen() {
+fn report_omits_its_layout_until_the_level_rises() {
     let mut world = leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     let layout = Layout::new([(Span::Printed(Stream::Stderr), 1)]);
     let report = |layout| StatusUpdate {

@@ -16,7 +16,7 @@ fn change(world: &mut World, change: &MemberChange) -> Result<(u64, bool), Code>
     for _ in 0..400 {
         world.answers.clear();
         world.turn(vec![world.ask(1, Request::ChangeMembers(change.clone()))]);
-        match world.heard(1).pop() {
+        match world.responses(1).pop() {
             Some(Reply::MembersChanged(done)) => return Ok((done.id.0, done.changed)),
             Some(Reply::Refused(no)) if no.code != Code::Unavailable => return Err(no.code),
             Some(_) => {}
@@ -35,7 +35,7 @@ fn learners(world: &World) -> Vec<u64> {
 }
 
 #[test]
-fn m8_a_learner_votes_after_ten_steady_seconds_and_an_observer_never() {
+fn m8_learner_is_promoted_after_ten_stable_seconds_but_an_observer_is_not() {
     let mut world = upgraded();
     assert_eq!(change(&mut world, &join(4, false)), Ok((4, true)));
     assert_eq!(change(&mut world, &join(4, false)), Ok((4, false)), "the same directory again");
@@ -54,7 +54,7 @@ fn m8_a_learner_votes_after_ten_steady_seconds_and_an_observer_never() {
 }
 
 #[test]
-fn m8_a_learner_that_has_gone_away_gives_way_to_the_next() {
+fn m8_departed_learner_is_replaced_by_a_new_one() {
     let add =
         |known: &Configuration, id, health: Health| decide(known, &join(id, false), &|_| health);
     let (_, full) = add(&configuration(6), 7, Health::Responsive).unwrap();
@@ -64,7 +64,7 @@ fn m8_a_learner_that_has_gone_away_gives_way_to_the_next() {
 }
 
 #[test]
-fn m14_status_tells_a_change_under_way_from_what_is_committed() {
+fn m14_status_distinguishes_pending_from_committed_changes() {
     let mut world = upgraded();
     change(&mut world, &join(4, true)).unwrap();
     world.disk_stalls = true;
@@ -80,7 +80,7 @@ fn m14_status_tells_a_change_under_way_from_what_is_committed() {
 
 /// The level waits for every member, so a lost node could otherwise never be removed.
 #[test]
-fn the_level_rises_without_a_node_that_is_gone_once_that_is_to_be_removed() {
+fn removing_a_dead_node_raises_the_level_without_it() {
     let remove = MemberChange::Remove(NodeId(3));
     let mut older = leader(&[(2, Level::COMMANDS)]);
     older.silent = vec![NodeId(3)];
@@ -97,11 +97,11 @@ fn the_level_rises_without_a_node_that_is_gone_once_that_is_to_be_removed() {
 }
 
 #[test]
-fn m4_a_vote_for_one_directory_never_reaches_another_under_the_same_id() {
+fn m4_vote_is_not_sent_to_another_directory_with_the_same_id() {
     let granted = |second: u8| {
         let mut world = World::new(3);
         let asks = |dir: u8, message| {
-            let Input::Peer { from, message, .. } = world.said(NodeId(9), message) else {
+            let Input::Peer { from, message, .. } = world.peer_message(NodeId(9), message) else {
                 unreachable!()
             };
             Input::Peer { from, dir: DirId([dir; 16]), message }

@@ -46,7 +46,7 @@ enum Peers {
     /// They persist every entry immediately.
     Prompt,
     /// They store the leader's first entry and receive no later ones.
-    DeafAfterFirst,
+    UnreachableAfterFirst,
 }
 
 /// The replica and its recorded output.
@@ -139,7 +139,7 @@ impl World {
             log,
             keeps_log: false,
             is_slow: false,
-            waiting: (2..=count).map(|id| met(NodeId(id))).collect(),
+            waiting: (2..=count).map(|id| peer_connected(NodeId(id))).collect(),
             unwritten: None,
             answers: Vec::new(),
             appends: 0,
@@ -194,7 +194,9 @@ impl World {
             {
                 self.appends +=
                     usize::from(matches!(message.message, Message::AppendEntries { .. }));
-                inputs.extend(self.reply(message.message).map(|message| self.said(to, message)));
+                inputs.extend(
+                    self.reply(message.message).map(|message| self.peer_message(to, message)),
+                );
             }
             if inputs.is_empty() && !output.again {
                 break;
@@ -206,7 +208,7 @@ impl World {
         }
     }
 
-    fn said(&self, from: NodeId, message: Message) -> Input<u64> {
+    fn peer_message(&self, from: NodeId, message: Message) -> Input<u64> {
         let message = PeerMessage {
             group: 0,
             wall_ms: Millis(1000 + self.now * 10),
@@ -224,7 +226,7 @@ impl World {
             Message::Vote { term, .. } => Some(Message::VoteReply { term, granted: true }),
             Message::AppendEntries { term, prev_index, entries, session, round, .. } => {
                 let match_index = entries.last().map_or(prev_index, |entry| entry.index);
-                if self.peers == Peers::DeafAfterFirst && match_index > Index(1) {
+                if self.peers == Peers::UnreachableAfterFirst && match_index > Index(1) {
                     return None;
                 }
                 let outcome = AppendOutcome::Accepted { match_index };
@@ -265,7 +267,7 @@ impl World {
     }
 
     /// Returns a waiter's responses, reading images as a session does.
-    fn heard(&self, waiter: u64) -> Vec<Reply> {
+    fn responses(&self, waiter: u64) -> Vec<Reply> {
         let own = self.answers.iter().filter(|(to, _)| *to == waiter);
         own.map(|(_, answer)| match answer {
             Answer::Reply(reply) => reply.clone(),
@@ -287,7 +289,7 @@ fn dir(id: NodeId) -> DirId {
 }
 
 /// A peer that belongs to no cluster connects.
-fn met(who: NodeId) -> Input<u64> {
+fn peer_connected(who: NodeId) -> Input<u64> {
     Input::Met { who, met: Met { dir: Some(dir(who)), ..Met::default() } }
 }
 
@@ -321,14 +323,14 @@ fn done(output: &[u8]) -> Verdict {
 }
 
 /// Checks that the result's index is the last applied index, then removes it.
-fn placeless(submitted: Submitted, world: &World) -> Submitted {
+fn without_index(submitted: Submitted, world: &World) -> Submitted {
     assert_eq!(submitted.index, Some(world.replica.machine().applied_index()));
     Submitted { index: None, ..submitted }
 }
 
 /// A node that stores a job must know its cluster and which directories may vote.
 #[test]
-fn the_first_leader_names_the_cluster_and_all_directories_before_the_first_job() {
+fn first_leader_records_the_cluster_id_and_directories_before_any_job() {
     let mut world = World::new(3);
     (world.keeps_log, world.is_slow) = (true, true);
     // Clients retry constantly, so one request arrives in the turn that elects the leader.
@@ -352,29 +354,29 @@ fn the_first_leader_names_the_cluster_and_all_directories_before_the_first_job()
 
 /// Requests within a turn are handled in arrival order.
 #[test]
-fn a_cancel_in_the_turn_of_its_submit_cancels_it() {
+fn cancel_in_the_same_turn_as_the_submit_succeeds() {
     let mut world = World::leader(1);
     let submits = Input::Submits { jobs: vec![(job(9), 1)], arrived: Ticks(world.now) };
     let cancel = world.ask(2, Request::CancelJobs { ids: vec![job(9).id] });
     world.turn(vec![submits, cancel]);
     world.turns(2);
     let index = Some(world.replica.machine().applied_index());
-    let heard = world.heard(1);
+    let heard = world.responses(1);
     let [Reply::Submitted(told)] = heard[..] else { panic!("{heard:?}") };
     assert!(told.created && told.index < index && told.index.is_some(), "{told:?}");
-    assert_eq!(world.heard(2), [Reply::Cancelled(vec![Ok(Status::Cancelled)])]);
+    assert_eq!(world.responses(2), [Reply::Cancelled(vec![Ok(Status::Cancelled)])]);
     assert_eq!(world.job(job(9).id).0, Status::Cancelled);
 }
 
 #[test]
-fn writes_that_waited_five_seconds_for_the_raft_thread_have_no_effect() {
+fn writes_queued_for_five_seconds_are_rejected() {
     let mut world = World::leader(1);
     let submit = world.ask(1, Request::SubmitJob(job(9)));
     let transfer = world.ask(2, Request::TransferLeadership { to: None });
     world.now += 500;
     world.turn(vec![submit, transfer]);
     for waiter in [1, 2] {
-        let heard = world.heard(waiter);
+        let heard = world.responses(waiter);
         let [Reply::Refused(no)] = &heard[..] else { panic!("{heard:?}") };
         assert!(no.message.contains("not proposed") && no.is_retryable() && !no.unknown, "{no:?}");
     }
@@ -391,7 +393,7 @@ fn entries_are_applied_after_dispatching_effects() {
     let output = world.replica.turn(turn, [submit(1)]);
     let seq = output.persist.unwrap().seq;
     let acks = output.send.into_iter().filter_map(|(to, message)| {
-        world.reply(message.message).map(|message| world.said(to, message))
+        world.reply(message.message).map(|message| world.peer_message(to, message))
     });
     let mut inputs: Vec<_> = acks.chain([Input::Persisted { seq }, submit(2)]).collect();
 
@@ -416,11 +418,11 @@ fn atomic_batch_gets_one_response() {
         let ask = world.ask(number, Request::SubmitAtomic(jobs));
         world.turn(vec![ask]);
         world.turns(2);
-        let heard = world.heard(number);
+        let heard = world.responses(number);
         let [reply] = &heard[..] else { panic!("{heard:?}") };
         let reply = match reply.clone() {
             Reply::SubmittedBatch(each) => {
-                let each = each.into_iter().map(|it| it.map(|it| placeless(it, &world)));
+                let each = each.into_iter().map(|it| it.map(|it| without_index(it, &world)));
                 Reply::SubmittedBatch(each.collect())
             }
             reply => reply,
@@ -455,7 +457,7 @@ fn atomic_batch_gets_one_response() {
 }
 
 #[test]
-fn what_finds_no_room_is_refused_without_an_entry_and_once_a_tick_with_one() {
+fn full_machine_rejects_many_submits_with_one_entry() {
     let room = 2 * raftq::queue::job::weight(&job(1));
     let mut world =
         World::with(1, Vec::new(), Limits { resident_bytes_max: room, ..Limits::default() });
@@ -472,7 +474,7 @@ fn what_finds_no_room_is_refused_without_an_entry_and_once_a_tick_with_one() {
     world.turn(vec![many]);
     assert_eq!(world.replica.machine().applied_index().0, before.0 + 1, "one for all of them");
     for number in 3..300 {
-        let heard = world.heard(number);
+        let heard = world.responses(number);
         assert!(
             matches!(&heard[..], [Reply::Refused(no)] if no.code == Code::ResourceExhausted && !no.unknown),
             "{heard:?}"
@@ -484,12 +486,12 @@ fn what_finds_no_room_is_refused_without_an_entry_and_once_a_tick_with_one() {
     world.turn(vec![batch, again]);
     world.turns(2);
     let known = |number| Submitted { id: job(number).id, created: false, index: None };
-    let heard = world.heard(2);
+    let heard = world.responses(2);
     let Some(Reply::Submitted(told)) = heard.last() else { panic!("{heard:?}") };
-    assert_eq!(placeless(*told, &world), known(2));
-    let heard = world.heard(900);
+    assert_eq!(without_index(*told, &world), known(2));
+    let heard = world.responses(900);
     let [Reply::SubmittedBatch(results)] = &heard[..] else { panic!("{heard:?}") };
-    assert_eq!(placeless(*results[0].as_ref().unwrap(), &world), known(1));
+    assert_eq!(without_index(*results[0].as_ref().unwrap(), &world), known(1));
     assert!(
         results[1..]
             .iter()
@@ -503,7 +505,7 @@ fn what_finds_no_room_is_refused_without_an_entry_and_once_a_tick_with_one() {
 }
 
 #[test]
-fn a_report_in_the_turn_of_the_workers_leave_counts() {
+fn report_in_the_same_turn_as_deregistration_is_applied() {
     let mut world = World::leader(1);
     world.register(1);
     world.turn(vec![world.ask(1, Request::SubmitJob(job(3)))]);
@@ -515,13 +517,13 @@ fn a_report_in_the_turn_of_the_workers_leave_counts() {
     let report = world.ask(2, Request::UpdateJobStatus(update));
     world.turn(vec![report, world.ask(3, Request::ReleaseJobs(release))]);
     world.turns(2);
-    assert_eq!(world.heard(2), [Reply::Updated(vec![Ok(())])]);
-    assert_eq!(world.heard(3), [Reply::Released { count: 0 }]);
+    assert_eq!(world.responses(2), [Reply::Updated(vec![Ok(())])]);
+    assert_eq!(world.responses(3), [Reply::Released { count: 0 }]);
     assert_eq!(world.job(job(3).id).0, Status::Completed);
 }
 
-fn watched(world: &World, waiter: u64) -> Option<(Vec<What>, Position)> {
-    let heard = world.heard(waiter);
+fn watch_response(world: &World, waiter: u64) -> Option<(Vec<What>, Position)> {
+    let heard = world.responses(waiter);
     let Some(Reply::Watched(Watched { events, next })) = heard.first() else { return None };
     assert_eq!(heard.len(), 1);
     Some((events.iter().map(|event| event.change.what).collect(), *next))
@@ -531,7 +533,7 @@ fn watched(world: &World, waiter: u64) -> Option<(Vec<What>, Position)> {
 fn watch_waits_and_resumes_after_a_change() {
     let mut world = World::leader(1);
     world.turn(vec![world.ask(1, Request::Watch(Watch::default()))]);
-    let (nothing, here) = watched(&world, 1).unwrap();
+    let (nothing, here) = watch_response(&world, 1).unwrap();
     assert!(nothing.is_empty());
     let after = |after, wait_ms| Watch { after: Some(after), wait_ms, ..Watch::default() };
     world.turn(vec![
@@ -539,11 +541,11 @@ fn watch_waits_and_resumes_after_a_change() {
         world.ask(3, Request::Watch(after(here, 100))),
     ]);
     world.turns(15);
-    let (nothing, later) = watched(&world, 3).unwrap();
+    let (nothing, later) = watch_response(&world, 3).unwrap();
     assert!(nothing.is_empty() && later >= here, "its time is up");
-    assert_eq!(watched(&world, 2), None, "it waits");
+    assert_eq!(watch_response(&world, 2), None, "it waits");
     world.turn(vec![world.ask(4, Request::SubmitJob(job(3)))]);
-    let (what, next) = watched(&world, 2).unwrap();
+    let (what, next) = watch_response(&world, 2).unwrap();
     assert_eq!(what, [What::Submitted]);
     // Resuming from the earlier position repeats the event, but resuming from the next does not.
     world.turn(vec![
@@ -551,9 +553,9 @@ fn watch_waits_and_resumes_after_a_change() {
         world.ask(6, Request::Watch(after(next, 0))),
         world.ask(7, Request::Watch(Watch { oldest: true, ..Watch::default() })),
     ]);
-    assert_eq!(watched(&world, 5).unwrap().0, [What::Submitted]);
-    assert_eq!(watched(&world, 6).unwrap(), (Vec::new(), next));
-    assert_eq!(watched(&world, 7).unwrap().0, [What::Submitted]);
+    assert_eq!(watch_response(&world, 5).unwrap().0, [What::Submitted]);
+    assert_eq!(watch_response(&world, 6).unwrap(), (Vec::new(), next));
+    assert_eq!(watch_response(&world, 7).unwrap().0, [What::Submitted]);
 }
 
 #[test]
@@ -562,7 +564,7 @@ fn expired_watch_position_returns_the_oldest_one() {
     let before = Position { index: Index(0), n: 1 };
     let watch = Watch { after: Some(before), ..Watch::default() };
     world.turn(vec![world.ask(1, Request::Watch(watch))]);
-    let heard = world.heard(1);
+    let heard = world.responses(1);
     let [Reply::Refused(refusal)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!(refusal.code, Code::FailedPrecondition);
     assert!(refusal.message.ends_with("is 1.0"), "{refusal:?}");
@@ -572,13 +574,13 @@ fn expired_watch_position_returns_the_oldest_one() {
 fn watchers_per_node_are_bounded() {
     let mut world = World::leader(1);
     world.turn(vec![world.ask(0, Request::Watch(Watch::default()))]);
-    let (_, here) = watched(&world, 0).unwrap();
+    let (_, here) = watch_response(&world, 0).unwrap();
     for waiter in 1..=WATCHERS_MAX as u64 + 1 {
         let watch = Watch { after: Some(here), wait_ms: 30_000, ..Watch::default() };
         world.turn(vec![world.ask(waiter, Request::Watch(watch))]);
     }
-    assert!(world.heard(1).is_empty());
-    let heard = world.heard(WATCHERS_MAX as u64 + 1);
+    assert!(world.responses(1).is_empty());
+    let heard = world.responses(WATCHERS_MAX as u64 + 1);
     assert!(matches!(heard.as_slice(), [Reply::Refused(no)] if no.code == Code::ResourceExhausted));
 }
 
@@ -587,7 +589,7 @@ fn watchers_per_node_are_bounded() {
 #[test]
 fn cluster_id_is_published_after_commit() {
     let mut world = World::new(3);
-    world.peers = Peers::DeafAfterFirst;
+    world.peers = Peers::UnreachableAfterFirst;
     world.turns(60);
     let raft = world.replica.raft();
     assert_eq!((raft.role(), raft.commit_index()), (Role::Leader, Index(0)));
@@ -601,7 +603,7 @@ fn cluster_id_is_published_after_commit() {
 
 /// A quorum has confirmed the leader, so its slow disk must not stop the cluster's jobs.
 #[test]
-fn a_leaders_disk_that_stalls_for_less_than_its_limit_loses_no_worker() {
+fn short_leader_disk_stall_loses_no_worker() {
     let mut world = World::leader(3);
     world.register(1);
     world.turn(vec![world.ask(1, Request::SubmitJob(job(3)))]);
@@ -614,15 +616,15 @@ fn a_leaders_disk_that_stalls_for_less_than_its_limit_loses_no_worker() {
         let beats = (tick % 100 == 90).then(|| world.heartbeat(100 + tick));
         world.turn(beats.into_iter().collect());
     }
-    assert_eq!(world.heard(2), [], "its own disk does not have it");
+    assert_eq!(world.responses(2), [], "its own disk does not have it");
     let term = world.replica.raft().term();
     for waiter in [190, 290, 390] {
-        assert_eq!(world.heard(waiter), [ack(term)], "{waiter}");
+        assert_eq!(world.responses(waiter), [ack(term)], "{waiter}");
     }
     world.disk_stalls = false;
     world.turns(5);
     assert_eq!(world.replica.raft().role(), Role::Leader);
-    assert_eq!(world.heard(2).len(), 1);
+    assert_eq!(world.responses(2).len(), 1);
     assert_eq!(world.job(job(3).id), before);
 }
 
@@ -638,27 +640,27 @@ fn pending_loss_prevents_lease_renewal() {
     let machine = world.replica.machine();
     assert_eq!(machine.worker(&worker().0).unwrap().state, WorkerState::Live, "not applied");
     world.turn(vec![world.heartbeat(7)]);
-    let refused = world.heard(7);
+    let refused = world.responses(7);
     let [Reply::Refused(refusal)] = refused.as_slice() else { panic!("{refused:?}") };
     assert_eq!(refusal.code, Code::Unavailable);
     // This holds regardless of elapsed time and other entries.
     world.turns(120);
     world.turn(vec![world.heartbeat(6)]);
-    let refused = world.heard(6);
+    let refused = world.responses(6);
     assert!(matches!(refused.as_slice(), [Reply::Refused(_)]), "{refused:?}");
     world.disk_stalls = false;
     world.turns(3);
     let machine = world.replica.machine();
     assert_eq!(machine.worker(&worker().0).unwrap().state, WorkerState::Lost);
     world.turn(vec![world.heartbeat(8)]);
-    let refused = world.heard(8);
+    let refused = world.responses(8);
     let [Reply::Refused(refusal)] = refused.as_slice() else { panic!("{refused:?}") };
     assert_eq!(refusal.code, Code::FailedPrecondition);
     assert_eq!(refusal.incarnation, Some(worker().1), "the one that stands");
 }
 
 #[test]
-fn a_long_poll_of_an_incarnation_that_is_over_ends_when_the_new_one_is_given_a_job() {
+fn long_poll_of_an_old_incarnation_ends_when_the_new_one_gets_a_job() {
     let mut world = World::leader(1);
     world.register(1);
     let (worker, old) = worker();
@@ -678,12 +680,12 @@ fn a_long_poll_of_an_incarnation_that_is_over_ends_when_the_new_one_is_given_a_j
     };
     world.turn(vec![world.ask(1, reserve(old))]);
     world.turn(vec![world.ask(2, Request::RegisterWorker(anew))]);
-    assert_eq!(world.heard(1), [], "there is nothing to tell it yet");
+    assert_eq!(world.responses(1), [], "there is nothing to tell it yet");
     world.turn(vec![world.ask(3, Request::SubmitJob(job(1)))]);
     world.turns(5);
-    assert_eq!(world.heard(1), [Reply::Reserved(Vec::new())]);
+    assert_eq!(world.responses(1), [Reply::Reserved(Vec::new())]);
     world.turn(vec![world.ask(4, reserve(new))]);
-    let heard = world.heard(4);
+    let heard = world.responses(4);
     let [Reply::Reserved(jobs)] = heard.as_slice() else { panic!("{heard:?}") };
     assert!(jobs.iter().map(|it| it.id).eq([job(1).id]), "{jobs:?}");
 }
@@ -705,7 +707,7 @@ fn stale_registration_returns_the_current_incarnation() {
     };
     world.turn(vec![world.ask(7, Request::RegisterWorker(below))]);
     world.turns(2);
-    let heard = world.heard(7);
+    let heard = world.responses(7);
     let [Reply::Refused(refusal)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!((refusal.code, refusal.unknown), (Code::FailedPrecondition, false));
     assert_eq!(refusal.incarnation, Some(standing));
@@ -734,12 +736,12 @@ fn registration_followed_by_loss_grants_no_lease() {
     };
     world.turn(vec![world.ask(7, Request::RegisterWorker(again))]);
     world.turns(110);
-    assert_eq!(world.heard(7), [], "its own disk does not have it");
+    assert_eq!(world.responses(7), [], "its own disk does not have it");
     world.disk_stalls = false;
     world.turns(3);
     let machine = world.replica.machine();
     assert_eq!(machine.worker(&worker).unwrap().state, WorkerState::Lost);
-    let refused = world.heard(7);
+    let refused = world.responses(7);
     let [Reply::Refused(refusal)] = refused.as_slice() else { panic!("{refused:?}") };
     assert_eq!((refusal.code, refusal.unknown), (Code::Unavailable, true));
 }
@@ -757,13 +759,13 @@ fn add_cron(world: &mut World, spec: &str, tz: &str) -> Reply {
     };
     world.turn(vec![world.ask(1, Request::AddCron(Box::new(cron), Placing::default()))]);
     world.turn(Vec::new());
-    let reply = world.heard(1).pop().unwrap();
+    let reply = world.responses(1).pop().unwrap();
     world.answers.clear();
     reply
 }
 
 #[test]
-fn a_leader_fires_each_slot_once_in_time_and_none_while_one_is_on_its_way() {
+fn leader_fires_each_slot_once_with_one_proposal_in_flight() {
     let mut world = World::leader(1);
     let refused = |reply| matches!(reply, Reply::Refused(no) if no.code == Code::InvalidArgument);
     assert!(refused(add_cron(&mut world, "@hourly", "Europe/Atlantis")), "no such zone");
@@ -790,7 +792,7 @@ fn a_leader_fires_each_slot_once_in_time_and_none_while_one_is_on_its_way() {
 }
 
 #[test]
-fn answers_to_long_waits_are_made_elsewhere_and_share_what_is_long() {
+fn large_wait_responses_are_built_off_thread_and_share_output() {
     let mut world = World::leader(1);
     world.register(64);
     let ids: Vec<JobId> = (0..64).map(|number| job(number).id).collect();
@@ -814,7 +816,7 @@ fn answers_to_long_waits_are_made_elsewhere_and_share_what_is_long() {
     };
     assert!(is_image(3) && !is_image(4));
     for (waiter, count) in [(3, 64), (4, 16)] {
-        let heard = world.heard(waiter);
+        let heard = world.responses(waiter);
         let [Reply::Waited(jobs)] = heard.as_slice() else { panic!("{heard:?}") };
         assert_eq!(jobs.len(), count);
         assert!(jobs.iter().all(|job| job.as_ref().unwrap().output == output.as_slice()));
@@ -859,7 +861,7 @@ fn long_replay_expires_no_workers() {
     world.turn(vec![world.heartbeat(1)]);
     world.turns(5);
     let term = world.replica.raft().term();
-    assert_eq!(world.heard(1), [ack(term)]);
+    assert_eq!(world.responses(1), [ack(term)]);
     let state = |world: &World| world.replica.machine().worker(&worker_id()).unwrap().state;
     assert_eq!(state(&world), WorkerState::Live);
     world.turns(320);

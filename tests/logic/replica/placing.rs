@@ -26,7 +26,7 @@ impl World {
 }
 
 #[test]
-fn jobs_for_idle_workers_are_given_out_in_the_write_of_their_submit() {
+fn idle_worker_is_assigned_in_the_same_write_as_the_submit() {
     let mut world = World::leader(3);
     world.register(3);
     assert_eq!(world.proposed_by(&[1, 2]), 2, "the submits, and who gets them");
@@ -40,7 +40,7 @@ fn jobs_for_idle_workers_are_given_out_in_the_write_of_their_submit() {
 }
 
 #[test]
-fn job_that_may_have_to_wait_is_given_out_when_it_is_in_the_queue() {
+fn possibly_blocked_job_is_assigned_only_after_it_is_applied() {
     let mut world = World::leader(3);
     world.register(9);
     // An entry in flight may put another job first.
@@ -58,7 +58,7 @@ fn job_that_may_have_to_wait_is_given_out_when_it_is_in_the_queue() {
 
 /// Duplicate submits that are in flight together must not leak a slot.
 #[test]
-fn job_that_is_submitted_again_and_again_takes_one_slot() {
+fn resubmitted_job_takes_one_slot() {
     let mut world = World::leader(3);
     world.register(3);
     assert_eq!(world.proposed_by(&[1]), 2);

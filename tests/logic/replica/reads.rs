@@ -15,7 +15,7 @@ impl World {
 
     /// Returns the index of a waiter's only response, or its error code.
     fn read_at(&self, waiter: u64) -> Option<Result<Index, Code>> {
-        let heard = self.heard(waiter);
+        let heard = self.responses(waiter);
         assert!(heard.len() <= 1, "{heard:?}");
         heard.into_iter().next().map(|reply| match reply {
             Reply::ReadAt { index, .. } => Ok(index),
@@ -31,11 +31,11 @@ fn get() -> Request {
 }
 
 #[test]
-fn read_without_a_leader_is_answered_at_once_if_it_may_be_stale_and_refused_if_not() {
+fn without_a_quorum_only_stale_reads_succeed() {
     let mut world = World::leader(3);
     world.turn(vec![world.ask(9, Request::SubmitJob(job(1)))]);
     // The peers stop responding. The node leads briefly, then has no leader.
-    world.peers = Peers::DeafAfterFirst;
+    world.peers = Peers::UnreachableAfterFirst;
     let applied = world.applied();
     world.turn(vec![
         world.read(1, Consistency::Stale, get()),
@@ -54,7 +54,7 @@ fn read_without_a_leader_is_answered_at_once_if_it_may_be_stale_and_refused_if_n
 }
 
 #[test]
-fn read_from_an_entry_on_waits_until_it_is_applied() {
+fn min_index_read_waits_until_the_entry_is_applied() {
     let mut world = World::leader(3);
     let next = Index(world.applied().0 + 1);
     world.turn(vec![
@@ -71,7 +71,7 @@ fn read_from_an_entry_on_waits_until_it_is_applied() {
     assert_eq!(world.read_at(3), None);
     world.turns(500);
     assert_eq!(world.read_at(3), Some(Err(Code::Unavailable)));
-    let heard = world.heard(3);
+    let heard = world.responses(3);
     let [Reply::Refused(refusal)] = heard.as_slice() else { panic!("{heard:?}") };
     assert!(refusal.message.contains(&format!("to entry {next}, but")), "{}", refusal.message);
 }
@@ -100,8 +100,8 @@ fn all_jobs() -> Request {
 }
 
 /// Returns a waiter's response and the index at which it was read.
-fn told(world: &World, waiter: u64) -> (Index, Reply) {
-    match world.heard(waiter).pop() {
+fn read_response(world: &World, waiter: u64) -> (Index, Reply) {
+    match world.responses(waiter).pop() {
         Some(Reply::ReadAt { index, reply }) => (index, *reply),
         other => panic!("{other:?}"),
     }
@@ -119,13 +119,13 @@ fn historical_read_matches_past_state() {
         world.answers.clear();
         world.turn(vec![world.ask(9, request)]);
         world.turn(vec![world.read(1, Consistency::Stale, all_jobs())]);
-        seen.push(told(&world, 1));
+        seen.push(read_response(&world, 1));
     }
     world.answers.clear();
     assert!(seen.len() > WINDOW_ENTRIES_MAX + 100, "some entries are no longer in memory");
     for (index, reply) in seen.iter().step_by(7).rev() {
         world.turn(vec![world.read(index.0, Consistency::AtIndex(*index), all_jobs())]);
-        assert_eq!(told(&world, index.0), (*index, reply.clone()));
+        assert_eq!(read_response(&world, index.0), (*index, reply.clone()));
     }
     // A read at a future index waits.
     let next = world.applied().next();
@@ -137,7 +137,7 @@ fn historical_read_matches_past_state() {
     ]);
     world.turns(2);
     assert!(world.applied() > next);
-    let (index, reply) = told(&world, 1);
+    let (index, reply) = read_response(&world, 1);
     let Reply::Jobs { jobs, .. } = reply else { panic!("{reply:?}") };
     assert_eq!((index, jobs.len()), (next, 100));
 }
@@ -151,7 +151,7 @@ fn read_before_retained_history_is_rejected() {
         world.turn(vec![world.ask(9, Request::SubmitJob(large(number)))]);
     }
     world.turn(vec![world.read(1, Consistency::AtIndex(first), all_jobs())]);
-    let heard = world.heard(1);
+    let heard = world.responses(1);
     let [Reply::Refused(refusal)] = heard.as_slice() else { panic!("{heard:?}") };
     assert_eq!(refusal.code, Code::FailedPrecondition);
     let named = refusal.message.rsplit(' ').next().and_then(|last| last.parse().ok());

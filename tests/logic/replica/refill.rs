@@ -144,7 +144,7 @@ fn immediate_retry_keeps_its_position() {
 }
 
 #[test]
-fn queue_at_its_limit_is_refilled_only_behind_its_own_reports() {
+fn queue_at_its_limit_is_refilled_only_by_its_own_reports() {
     let queue = QueueName::new("limited").unwrap();
     let limit = Request::ChangeQueue { queue, change: QueueChange::Limit(Some(1)) };
     let jobs = vec![in_queue(1, "limited"), in_queue(2, "limited"), job(3), job(4), job(5)];

@@ -27,7 +27,7 @@ fn election_timeout_starts_when_the_heartbeat_arrives() {
                 session: 1,
                 round: 0,
             };
-            world.turn(vec![world.said(NodeId(2), heartbeat)]);
+            world.turn(vec![world.peer_message(NodeId(2), heartbeat)]);
         }
         assert_eq!(world.replica.raft().leader(), Some(NodeId(2)));
         let heard = world.now;
@@ -41,7 +41,7 @@ fn election_timeout_starts_when_the_heartbeat_arrives() {
 }
 
 #[test]
-fn idle_leader_frees_the_room_of_expired_ids() {
+fn idle_leader_frees_the_memory_of_expired_ids() {
     let limits = Limits { finished_count_max: 0, id_kept_ms: 5_000, ..Limits::default() };
     let mut world = World::with(1, Vec::new(), limits);
     world.turns(300);

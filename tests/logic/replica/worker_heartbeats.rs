@@ -22,9 +22,9 @@ fn routine_heartbeat_of_an_idle_worker_is_confirmed_by_the_next_raft_heartbeat()
     let mut world = World::idle_for(85);
     world.turn(vec![world.heartbeat(7)]);
     world.turns(3);
-    assert_eq!((world.heard(7), world.appends), (Vec::new(), 0));
+    assert_eq!((world.responses(7), world.appends), (Vec::new(), 0));
     world.turns(1);
-    assert_eq!(world.heard(7), [ack(world.replica.raft().term())]);
+    assert_eq!(world.responses(7), [ack(world.replica.raft().term())]);
     assert_eq!(world.appends, 2, "one for each follower");
 }
 
@@ -37,7 +37,7 @@ fn any_other_heartbeat_is_confirmed_immediately() {
         let (mut world, (worker, incarnation)) = (World::idle_for(ticks), worker());
         let beat = Request::Heartbeat { worker, incarnation, draining, held };
         world.turn(vec![world.ask(7, beat.clone())]);
-        assert!(matches!(world.heard(7)[..], [Reply::HeartbeatAck { .. }]), "{ticks} {beat:?}");
+        assert!(matches!(world.responses(7)[..], [Reply::HeartbeatAck { .. }]), "{ticks} {beat:?}");
     }
 }
 
@@ -56,9 +56,9 @@ fn waiting_heartbeat_is_rejected_when_the_leader_is_replaced() {
     let mut world = World::idle_for(85);
     world.turn(vec![world.heartbeat(7)]);
     let term = Term(world.replica.raft().term().0 + 1);
-    world.turn(vec![world.said(NodeId(2), Message::VoteReply { term, granted: false })]);
+    world.turn(vec![world.peer_message(NodeId(2), Message::VoteReply { term, granted: false })]);
     assert_eq!(world.replica.raft().role(), Role::Follower);
-    assert!(matches!(world.heard(7)[..], [Reply::Refused(_)]), "{:?}", world.heard(7));
+    assert!(matches!(world.responses(7)[..], [Reply::Refused(_)]), "{:?}", world.responses(7));
 }
 
 #[test]
@@ -68,16 +68,16 @@ fn worker_with_a_job_is_confirmed_immediately_even_if_it_lists_none() {
     assert_eq!(world.job(job(1).id).0, Status::Running);
     world.turns(1);
     world.turn(vec![world.heartbeat(7)]);
-    assert_eq!(world.heard(7).len(), 1);
+    assert_eq!(world.responses(7).len(), 1);
 }
 
 #[test]
 fn at_most_256_heartbeats_wait() {
     let mut world = World::idle_for(85);
     world.turn((0..256).map(|_| world.heartbeat(7)).collect());
-    assert_eq!(world.heard(7).len(), 0);
+    assert_eq!(world.responses(7).len(), 0);
     world.turn(vec![world.heartbeat(7)]);
-    assert_eq!(world.heard(7).len(), 257);
+    assert_eq!(world.responses(7).len(), 257);
 }
 
 #[test]
@@ -86,5 +86,5 @@ fn waiting_heartbeat_gets_a_response_when_the_leader_stops() {
     world.turn(vec![world.heartbeat(7)]);
     world.turn(vec![Input::Stop]);
     world.turns(4);
-    assert_eq!(world.heard(7).len(), 1);
+    assert_eq!(world.responses(7).len(), 1);
 }

@@ -89,7 +89,7 @@ fn indexes(files: &[File]) -> Vec<u64> {
 }
 
 #[test]
-fn small_queue_is_written_whenever_the_log_exceeds_1000_entries() {
+fn small_queue_is_snapshotted_whenever_the_log_exceeds_1000_entries() {
     let log = log_of(submits(1002, 1, 10));
     let (files, newest) = replay(1, DEFAULT_BYTES, &log[..1000]);
     assert_eq!((indexes(&files), newest), (vec![], 0));
@@ -103,7 +103,7 @@ fn small_queue_is_written_whenever_the_log_exceeds_1000_entries() {
 }
 
 #[test]
-fn file_is_delayed_only_while_it_would_be_larger_than_the_log() {
+fn snapshot_is_delayed_only_while_larger_than_the_log() {
     let log = log_of([submits(1001, 6, 10), vec![Command::Tick; 2500]].concat());
     let (files, newest) = replay(1, DEFAULT_BYTES, &log[..1100]);
     assert_eq!((indexes(&files), newest), (vec![], 1001));
@@ -113,20 +113,20 @@ fn file_is_delayed_only_while_it_would_be_larger_than_the_log() {
 }
 
 #[test]
-fn snapshot_at_above_its_default_delays_the_file_further() {
+fn larger_snapshot_threshold_delays_the_snapshot() {
     let (files, newest) = replay(1, DEFAULT_BYTES + 1, &log_of(vec![Command::Tick; 1100]));
     assert_eq!((indexes(&files), newest), (vec![], 1001));
 }
 
 #[test]
-fn members_write_a_large_queue_at_different_entries() {
+fn members_snapshot_a_large_queue_at_different_indexes() {
     let log = log_of(submits(110, 1, 100 << 10));
     let written = [1, 2, 3].map(|node| indexes(&replay(node, 10 << 20, &log).0));
     assert_eq!(written, [[103], [96], [90]]);
 }
 
 #[test]
-fn no_member_writes_a_file_after_1000_entries_if_it_would_exceed_the_log() {
+fn no_member_snapshots_at_1000_entries_if_it_would_exceed_the_log() {
     let log = log_of(submits(1001, 30, 256));
     for node in 1..=3 {
         let (files, newest) = replay(node, DEFAULT_BYTES, &log);
@@ -135,7 +135,7 @@ fn no_member_writes_a_file_after_1000_entries_if_it_would_exceed_the_log() {
 }
 
 #[test]
-fn members_replace_a_long_log_at_different_entries() {
+fn members_compact_a_long_log_at_different_indexes() {
     let log = log_of([submits(1001, 1, 9 << 10), submits(150, 1, 9 << 10)].concat());
     let written = [1, 2, 3].map(|node| indexes(&replay(node, DEFAULT_BYTES, &log).0));
     assert!(written.iter().all(|files| files.len() == 1), "{written:?}");

@@ -26,14 +26,14 @@ const NODE: NodeId = NodeId(1);
 const SUBSETS_MAX: u32 = 3;
 
 /// Number of random subsets otherwise.
-const DICE: u64 = 6;
+const RANDOM_SUBSETS: u64 = 6;
 
 fn options() -> Options {
     Options { segment_bytes: 600, log_keep_bytes: 0 }
 }
 
 /// Enables the seeded bug in `RAFTQ_BUG`, if the build supports it. These tests must then fail.
-fn plant() {
+fn enable_seeded_bug() {
     #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("RAFTQ_BUG") {
         use raftq::seeded_bugs::Bug;
@@ -49,7 +49,7 @@ struct Node {
 
 impl Node {
     fn start(disk: &Memory) -> Result<Self, String> {
-        plant();
+        enable_seeded_bug();
         let known = disk.list().unwrap().iter().any(|name| name == "identity");
         let identity = if known { identity::load(disk) } else { identity::make(disk, NODE) };
         let (out, events) = bounded(64);
@@ -120,7 +120,7 @@ fn image(index: u64) -> Source {
 
 /// Bounds on the state after a power cut: acknowledged data must exist, and requested data may.
 #[derive(Clone, Copy, Debug, Default)]
-struct Promise {
+struct RecoveryBounds {
     /// The last entry that must exist.
     last: u64,
     /// The last entry that may exist.
@@ -145,8 +145,8 @@ fn outcomes(disk: &Memory, call: u64) -> Vec<(String, Memory)> {
         });
         all.extend(subsets);
     }
-    let rng = (0..DICE).map(|rng| {
-        let rng = call * DICE + rng;
+    let rng = (0..RANDOM_SUBSETS).map(|rng| {
+        let rng = call * RANDOM_SUBSETS + rng;
         (format!("rng {rng}"), disk.after_torn_power_cut(rng))
     });
     all.extend(rng);
@@ -155,15 +155,15 @@ fn outcomes(disk: &Memory, call: u64) -> Vec<(String, Memory)> {
 
 /// Interrupts an operation at each disk call and verifies every outcome. Returns the number of
 /// cuts.
-fn cut_everywhere(
+fn crash_at_every_call(
     name: &str,
     prepare: impl Fn() -> Memory,
-    act: impl Fn(&Memory, &Node, &mut Promise) -> bool,
+    act: impl Fn(&Memory, &Node, &mut RecoveryBounds) -> bool,
 ) -> u64 {
     for call in 0..500 {
         let disk = prepare();
         let node = Node::start(&disk).unwrap();
-        let mut promise = Promise::default();
+        let mut promise = RecoveryBounds::default();
         disk.fail_at(call, Fault::Cut);
         let is_done = act(&disk, &node, &mut promise);
         node.stop();
@@ -178,7 +178,7 @@ fn cut_everywhere(
 }
 
 /// Restarts and checks that the recovered state is within `promise` and still writable.
-fn verify(disk: &Memory, promise: Promise, what: &str) {
+fn verify(disk: &Memory, promise: RecoveryBounds, what: &str) {
     let node = Node::start(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
     let recovered = &node.opened.recovered;
     let (first, last) = (recovered.first_index.0, recovered.last_index.0);
@@ -226,8 +226,8 @@ fn filled(entries: u64, snapshot: Option<u64>) -> Memory {
 }
 
 #[test]
-fn segment_roll_that_is_cut_off_loses_no_entry() {
-    let cuts = cut_everywhere(
+fn crash_during_a_segment_roll_loses_no_entry() {
+    let cuts = crash_at_every_call(
         "roll",
         || filled(3, None),
         |_disk, node, promise| {
@@ -246,13 +246,18 @@ fn segment_roll_that_is_cut_off_loses_no_entry() {
 }
 
 #[test]
-fn snapshot_and_release_that_are_cut_off_leave_a_log_and_a_snapshot_that_meet() {
-    let cuts = cut_everywhere(
+fn crash_during_snapshot_and_release_leaves_no_gap() {
+    let cuts = crash_at_every_call(
         "snapshot",
         || filled(12, Some(6)),
         |_disk, node, promise| {
-            *promise =
-                Promise { last: 12, last_max: 12, snapshot: 6, snapshot_max: 11, ..*promise };
+            *promise = RecoveryBounds {
+                last: 12,
+                last_max: 12,
+                snapshot: 6,
+                snapshot_max: 11,
+                ..*promise
+            };
             if !node.write_snapshot(11) {
                 return false;
             }
@@ -265,7 +270,7 @@ fn snapshot_and_release_that_are_cut_off_leave_a_log_and_a_snapshot_that_meet() 
 
 #[test]
 fn recycled_segments_survive_crashes() {
-    let cuts = cut_everywhere(
+    let cuts = crash_at_every_call(
         "recycling",
         || {
             let disk = filled(12, None);
@@ -275,8 +280,13 @@ fn recycled_segments_survive_crashes() {
             disk
         },
         |disk, node, promise| {
-            *promise =
-                Promise { last: 12, last_max: 12, snapshot: 11, snapshot_max: 11, ..*promise };
+            *promise = RecoveryBounds {
+                last: 12,
+                last_max: 12,
+                snapshot: 11,
+                snapshot_max: 11,
+                ..*promise
+            };
             if !node.release(11) {
                 return false;
             }
@@ -309,14 +319,19 @@ fn foreign(index: u64) -> (SnapshotFile, Vec<u8>) {
 }
 
 #[test]
-fn install_that_is_cut_off_leaves_the_old_log_or_the_new_snapshot() {
+fn crash_during_install_leaves_the_old_log_or_the_new_snapshot() {
     let (offer, bytes) = foreign(200);
-    let cuts = cut_everywhere(
+    let cuts = crash_at_every_call(
         "install",
         || filled(12, Some(6)),
         |_disk, node, promise| {
-            *promise =
-                Promise { last: 12, last_max: 12, snapshot: 6, snapshot_max: 200, ..*promise };
+            *promise = RecoveryBounds {
+                last: 12,
+                last_max: 12,
+                snapshot: 6,
+                snapshot_max: 200,
+                ..*promise
+            };
             let snapshots = node.opened.storage.snapshots();
             let Ok(mut at) = snapshots.begin(&offer) else { return false };
             for chunk in bytes.chunks(256 << 10) {
@@ -343,7 +358,7 @@ fn install_that_is_cut_off_leaves_the_old_log_or_the_new_snapshot() {
 }
 
 #[test]
-fn transfer_that_is_cut_off_is_resumed_or_begun_anew() {
+fn crash_during_a_transfer_resumes_or_restarts_it() {
     let (offer, bytes) = foreign(100);
     let mut resumed = 0;
     for call in 0..100 {
@@ -406,8 +421,13 @@ fn interrupted_start_can_be_repeated() {
         if let Ok(node) = started {
             node.stop();
         }
-        let promise =
-            Promise { last: 9, last_max: 10, snapshot: 4, snapshot_max: 4, ..Promise::default() };
+        let promise = RecoveryBounds {
+            last: 9,
+            last_max: 10,
+            snapshot: 4,
+            snapshot_max: 4,
+            ..RecoveryBounds::default()
+        };
         for (outcome, after) in outcomes(&again, call) {
             verify(&after, promise, &format!("start cut at {call}, {outcome}"));
         }

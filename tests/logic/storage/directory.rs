@@ -119,7 +119,7 @@ fn files(path: &Path, start: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn new_directory_gets_an_id_of_its_own_and_keeps_it() {
+fn new_directory_gets_a_unique_persistent_id() {
     let scratch = Scratch::new("identity");
     let first = Node::start(&scratch.data());
     let dir = first.recovered.dir;
@@ -135,7 +135,7 @@ fn new_directory_gets_an_id_of_its_own_and_keeps_it() {
 }
 
 #[test]
-fn second_opening_is_refused_until_the_first_has_ended() {
+fn directory_is_locked_while_open() {
     let scratch = Scratch::new("lock");
     let first = Node::start(&scratch.data());
     assert!(matches!(refusal(&scratch.data(), NODE), OpenError::InUse(_)));
@@ -148,7 +148,7 @@ fn second_opening_is_refused_until_the_first_has_ended() {
 }
 
 #[test]
-fn directories_that_are_not_this_nodes_are_refused_and_left_alone() {
+fn foreign_directories_are_rejected_and_unchanged() {
     let scratch = Scratch::new("foreign");
     let no_parent = scratch.0.join("no/where");
     assert!(matches!(refusal(&no_parent, NODE), OpenError::NoParent(_)));
@@ -168,7 +168,7 @@ fn directories_that_are_not_this_nodes_are_refused_and_left_alone() {
 }
 
 #[test]
-fn damaged_identity_is_refused_wherever_it_is_hit() {
+fn any_identity_corruption_is_rejected() {
     let scratch = Scratch::new("damaged-identity");
     Node::start(&scratch.data()).stop();
     let file = scratch.data().join("identity");
@@ -194,7 +194,7 @@ fn damaged_identity_is_refused_wherever_it_is_hit() {
 
 /// Records in an older format would be ignored, so the log would appear empty.
 #[test]
-fn directory_of_an_earlier_format_is_refused_and_left_alone() {
+fn older_directory_format_is_rejected_and_unchanged() {
     let scratch = Scratch::new("earlier-format");
     Node::start(&scratch.data()).stop();
     let file = scratch.data().join("identity");
@@ -220,7 +220,7 @@ fn directory_of_an_earlier_format_is_refused_and_left_alone() {
 
 /// A node that lost its log has also lost its votes, so it must not start as a new node.
 #[test]
-fn log_that_is_gone_is_not_taken_for_a_new_one() {
+fn missing_log_is_not_treated_as_a_new_directory() {
     let scratch = Scratch::new("no-log");
     let node = Node::start(&scratch.data());
     let mut vote = batch(1, Vec::new());
@@ -268,7 +268,7 @@ fn missing_non_final_file_is_detected() {
 }
 
 #[test]
-fn missing_tail_of_any_length_is_refused() {
+fn missing_tail_of_any_length_is_rejected() {
     let scratch = Scratch::new("tail");
     let node = Node::start(&scratch.data());
     node.fill(60);
@@ -299,7 +299,7 @@ fn lagging_identity_is_accepted_and_updated() {
 }
 
 #[test]
-fn handle_persists_reads_releases_and_writes_snapshots() {
+fn storage_persists_reads_releases_and_writes_snapshots() {
     let scratch = Scratch::new("handle");
     let node = Node::start(&scratch.data());
     let mut vote = batch(0, Vec::new());
@@ -368,7 +368,7 @@ fn handle_persists_reads_releases_and_writes_snapshots() {
 }
 
 #[test]
-fn log_without_the_snapshot_it_continues_is_refused() {
+fn compacted_log_without_its_snapshot_is_rejected() {
     let scratch = Scratch::new("gap");
     let node = Node::start(&scratch.data());
     node.fill(60);

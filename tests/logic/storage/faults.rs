@@ -172,7 +172,7 @@ fn allocated_segments_keep_acknowledged_entries_through_any_fault() {
 }
 
 #[test]
-fn first_start_that_is_cut_off_anywhere_can_be_made_again() {
+fn first_start_can_be_repeated_after_a_crash_at_any_point() {
     let (mut cuts, mut call) = (0, 0);
     loop {
         let disk = Memory::default();
@@ -263,7 +263,7 @@ fn recovered_snapshots(disk: &Memory, seed: u64, what: &str) -> [u64; 3] {
 }
 
 #[test]
-fn compaction_that_is_cut_off_anywhere_leaves_a_log_and_a_snapshot_that_meet() {
+fn interrupted_compaction_leaves_no_gap() {
     let mut failures = 0;
     for fault in [Fault::Cut, Fault::Io] {
         for call in 0..60 {
@@ -370,7 +370,7 @@ fn received_snapshot_that_cannot_be_written_stops_the_node() {
 }
 
 #[test]
-fn thread_of_the_disk_that_panics_stops_the_node() {
+fn disk_thread_panic_stops_the_node() {
     let (opened, events) = start(&Memory::default()).unwrap();
     opened.storage.write_snapshot(
         meta(1),

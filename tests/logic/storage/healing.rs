@@ -94,7 +94,7 @@ fn stop((opened, events): Started) {
 }
 
 /// Creates a directory with a snapshot, log segments and a hard state.
-fn used() -> Memory {
+fn populated_disk() -> Memory {
     let disk = Memory::default();
     let started = start(&disk).unwrap();
     fill(&started, 20);
@@ -131,7 +131,7 @@ fn flip(disk: &Memory, name: &str, at: usize) {
 #[test]
 fn unreadable_files_are_quarantined() {
     for prefix in ["log-", "snap-"] {
-        let disk = used();
+        let disk = populated_disk();
         let name = named(&disk, prefix).remove(0);
         disk.make_unreadable(&name);
         let Err(error) = start(&disk) else { panic!("{name}: it started without reading it") };
@@ -203,9 +203,9 @@ fn damages() -> Vec<Kind> {
 }
 
 #[test]
-fn damage_is_named_and_set_aside_and_the_identity_stays() {
+fn damaged_files_are_reported_and_quarantined_but_the_identity_is_kept() {
     for (what, damage) in damages() {
-        let disk = used();
+        let disk = populated_disk();
         let before = identity::load(&disk).unwrap();
         let file = damage(&disk);
         let told = find_damage(&disk, before).unwrap().unwrap_or_else(|| panic!("{what}: unseen"));
@@ -229,7 +229,7 @@ fn damage_is_named_and_set_aside_and_the_identity_stays() {
 }
 
 /// A start that is slow to find a damaged snapshot seals the idle log, which fills a blank header.
-fn is_equal_but_for_a_seal(before: &[u8], after: &[u8]) -> bool {
+fn is_equal_ignoring_seal(before: &[u8], after: &[u8]) -> bool {
     let start = before.iter().zip(after).take_while(|(old, new)| old == new).count();
     let (header, rest) = (start..start + HEADER_BYTES, start + HEADER_BYTES..);
     before == after
@@ -239,11 +239,11 @@ fn is_equal_but_for_a_seal(before: &[u8], after: &[u8]) -> bool {
 }
 
 #[test]
-fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
+fn healing_resumes_after_any_crash_and_loses_no_file() {
     for (what, damage) in damages() {
         let mut call = 0;
         loop {
-            let disk = used();
+            let disk = populated_disk();
             damage(&disk);
             let files = data_files(&disk);
             disk.fail_at(call, Fault::Cut);
@@ -279,7 +279,7 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                         .map(|name| bytes(&after, name))
                         .collect();
                     for file in files.values() {
-                        let is_kept = kept.iter().any(|it| is_equal_but_for_a_seal(file, it));
+                        let is_kept = kept.iter().any(|it| is_equal_ignoring_seal(file, it));
                         assert!(is_kept, "{what} at {call}: a file is gone");
                     }
                 }
@@ -294,11 +294,11 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
 }
 
 #[test]
-fn healing_that_is_cut_off_with_torn_names_never_comes_back_whole() {
+fn torn_renames_during_healing_never_look_healthy() {
     let (_, damage) = damages().remove(0);
     for call in 0..40 {
         for rng in 0..12 {
-            let disk = used();
+            let disk = populated_disk();
             damage(&disk);
             disk.fail_at(call, Fault::Cut);
             if let Ok((started, _)) = heal(&disk) {
@@ -317,10 +317,10 @@ fn healing_that_is_cut_off_with_torn_names_never_comes_back_whole() {
 }
 
 #[test]
-fn healing_mark_is_cleared_with_its_batch() {
+fn healing_mark_is_cleared_atomically_with_its_batch() {
     let mut calls = 0;
     loop {
-        let disk = used();
+        let disk = populated_disk();
         let (_, damage) = damages().remove(0);
         damage(&disk);
         let (started, _) = heal(&disk).unwrap();
@@ -347,7 +347,7 @@ fn healing_mark_is_cleared_with_its_batch() {
 
 #[test]
 fn healing_resumes_after_restart() {
-    let disk = used();
+    let disk = populated_disk();
     let (_, damage) = damages().remove(0);
     damage(&disk);
     let (started, _) = heal(&disk).unwrap();
@@ -368,8 +368,8 @@ fn healing_resumes_after_restart() {
 }
 
 #[test]
-fn damage_while_it_heals_is_set_aside_under_the_next_number() {
-    let disk = used();
+fn damage_during_healing_uses_a_new_quarantine_directory() {
+    let disk = populated_disk();
     let (_, damage) = damages().remove(0);
     damage(&disk);
     let (started, _) = heal(&disk).unwrap();
@@ -386,7 +386,7 @@ fn damage_while_it_heals_is_set_aside_under_the_next_number() {
 
 #[test]
 fn intact_directory_is_unchanged() {
-    let disk = used();
+    let disk = populated_disk();
     let before = identity::load(&disk).unwrap();
     let (started, aside) = heal(&disk).unwrap();
     assert!(aside.is_none() && !started.0.recovered.healing);
@@ -401,7 +401,7 @@ fn intact_directory_is_unchanged() {
 
 #[test]
 fn damaged_identity_cannot_be_healed_and_says_why() {
-    let disk = used();
+    let disk = populated_disk();
     disk.damage("identity", |bytes| bytes.truncate(20));
     let error = heal(&disk).map(|_| ()).unwrap_err();
     assert!(!error.is_damage());

@@ -70,7 +70,7 @@ fn rewrite(disk: &Memory, change: impl FnOnce(&mut Vec<u8>)) {
 
 /// U8, U6: the format changes exactly when the entry that raises the level is written.
 #[test]
-fn directory_is_closed_to_older_programs_before_the_level_is_written() {
+fn format_version_is_raised_before_the_level_is_written() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level::FIRST));
@@ -105,7 +105,7 @@ fn directory_is_closed_to_older_programs_before_the_level_is_written() {
 }
 
 #[test]
-fn directory_is_closed_to_older_programs_before_a_snapshot_of_a_higher_level_comes() {
+fn format_version_is_raised_before_a_higher_level_snapshot_arrives() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     let meta = SnapshotMeta { index: Index(9), term: Term(1), configuration: at_level(Level(2)) };
@@ -116,7 +116,7 @@ fn directory_is_closed_to_older_programs_before_a_snapshot_of_a_higher_level_com
 
 /// U7: the directory is not reported as damaged, healed or modified.
 #[test]
-fn directory_of_a_newer_program_is_called_that_and_left_alone() {
+fn directory_from_a_newer_version_is_rejected_and_unchanged() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level(2)));
@@ -151,7 +151,7 @@ fn directory_of_a_newer_program_is_called_that_and_left_alone() {
 
 /// U7: a valid record with unknown content is not damage, even with healing enabled.
 #[test]
-fn unknown_kind_of_entry_in_the_log_is_a_newer_programs() {
+fn unknown_entry_kind_is_reported_as_a_newer_version() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level::FIRST));

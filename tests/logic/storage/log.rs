@@ -83,7 +83,7 @@ fn appends_persist_across_segments() {
 }
 
 #[test]
-fn a_power_cut_at_any_call_loses_nothing_acknowledged() {
+fn power_cut_at_any_point_keeps_acknowledged_entries() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     disk.fail_at(u64::MAX, Fault::Cut);
@@ -110,7 +110,7 @@ fn a_power_cut_at_any_call_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_power_cut_at_any_call_of_the_first_start_leaves_a_directory_that_starts() {
+fn power_cut_during_the_first_start_is_recoverable() {
     for call in 0..12 {
         let disk = Memory::default();
         disk.fail_at(call, Fault::Cut);
@@ -124,7 +124,7 @@ fn a_power_cut_at_any_call_of_the_first_start_leaves_a_directory_that_starts() {
 }
 
 #[test]
-fn every_cut_end_of_the_last_segment_leaves_whole_batches_or_a_refusal() {
+fn truncated_last_segment_recovers_a_prefix_of_the_log() {
     let disk = Memory::default();
     fill(&mut start(&disk).log, &disk, 12);
     let last = segment_name(start(&disk).log.segment());
@@ -141,7 +141,7 @@ fn every_cut_end_of_the_last_segment_leaves_whole_batches_or_a_refusal() {
 }
 
 #[test]
-fn every_flipped_byte_is_refused_or_cuts_only_the_last_batch() {
+fn every_flipped_byte_is_rejected_or_drops_only_the_last_batch() {
     let disk = Memory::default();
     fill(&mut start(&disk).log, &disk, 12);
     let segments = start(&disk).log.segment();
@@ -183,7 +183,7 @@ fn sealed_log_distinguishes_corruption_from_a_torn_write() {
 }
 
 #[test]
-fn a_payload_that_looks_like_a_record_is_not_taken_for_one() {
+fn payload_resembling_a_record_is_not_parsed_as_one() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 2);
@@ -206,7 +206,7 @@ fn a_payload_that_looks_like_a_record_is_not_taken_for_one() {
 }
 
 #[test]
-fn a_lower_index_takes_the_place_of_what_follows() {
+fn append_at_a_lower_index_replaces_later_entries() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 20);
@@ -223,7 +223,7 @@ fn a_lower_index_takes_the_place_of_what_follows() {
 }
 
 #[test]
-fn released_segments_leave_votes_and_later_entries() {
+fn releasing_segments_keeps_the_vote_and_later_entries() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     let mut vote = batch(0, Vec::new());
@@ -245,7 +245,7 @@ fn released_segments_leave_votes_and_later_entries() {
 }
 
 #[test]
-fn a_power_cut_while_segments_are_released_leaves_no_hole() {
+fn power_cut_during_segment_release_leaves_no_gap() {
     for call in 0..12 {
         let disk = Memory::default();
         let mut log = start(&disk).log;
@@ -262,7 +262,7 @@ fn a_power_cut_while_segments_are_released_leaves_no_hole() {
 }
 
 #[test]
-fn a_reset_empties_the_log_and_it_begins_after_the_snapshot() {
+fn reset_restarts_the_log_after_the_snapshot() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 10);
@@ -275,7 +275,7 @@ fn a_reset_empties_the_log_and_it_begins_after_the_snapshot() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_gets_one_of_its_own() {
+fn oversized_batch_gets_its_own_segment() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 3);
@@ -287,7 +287,7 @@ fn a_batch_larger_than_a_segment_gets_one_of_its_own() {
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn a_missing_segment_is_rejected() {
     let disk = Memory::default();
     fill(&mut start(&disk).log, &disk, 40);
     use raftq::storage::disk::Disk as _;
@@ -297,7 +297,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn after_an_error_of_the_disk_nothing_is_acknowledged() {
+fn nothing_is_acknowledged_after_a_disk_error() {
     for fault in [Fault::Io, Fault::Full] {
         for call in 0..40 {
             let disk = Memory::default();
@@ -336,7 +336,7 @@ fn load(disk: &Memory, log_first: u64) -> Result<Option<(u64, usize)>, String> {
 }
 
 #[test]
-fn a_snapshot_is_there_whole_or_not_at_all_wherever_the_power_is_cut() {
+fn snapshot_write_is_atomic_under_power_cuts() {
     for call in 0..40 {
         let disk = Memory::default();
         let snapshots = Snapshots::open(&disk).unwrap();
@@ -354,7 +354,7 @@ fn a_snapshot_is_there_whole_or_not_at_all_wherever_the_power_is_cut() {
 }
 
 #[test]
-fn every_flipped_byte_of_a_snapshot_is_refused() {
+fn every_flipped_byte_of_a_snapshot_is_rejected() {
     let disk = Memory::default();
     write(&Snapshots::open(&disk).unwrap(), 10, 3).unwrap();
     use raftq::storage::disk::{Disk as _, DiskFile as _};
@@ -374,7 +374,7 @@ fn every_flipped_byte_of_a_snapshot_is_refused() {
 }
 
 #[test]
-fn a_damaged_newest_snapshot_yields_to_an_older_one_only_if_the_log_reaches_back() {
+fn damaged_snapshot_falls_back_only_if_the_log_covers_the_gap() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3).unwrap();
@@ -387,7 +387,7 @@ fn a_damaged_newest_snapshot_yields_to_an_older_one_only_if_the_log_reaches_back
 }
 
 #[test]
-fn a_transfer_resumes_where_it_broke_and_a_late_snapshot_deletes_no_newer_one() {
+fn transfer_resumes_and_an_older_snapshot_keeps_the_newer_one() {
     let source = Memory::default();
     let sender = Snapshots::open(&source).unwrap();
     write(&sender, 30, 4000).unwrap();

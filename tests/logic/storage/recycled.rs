@@ -41,7 +41,7 @@ fn parked(disk: &Memory, data: impl Fn(u64) -> Bytes) -> (Log<Memory>, u64) {
 /// A recycled file contains arbitrary user data after the end of the log. A blank header separates
 /// the two. If that header never reached the disk, the preceding record was not acknowledged.
 #[test]
-fn forged_header_right_behind_the_last_record_is_no_damage() {
+fn forged_header_after_the_last_record_is_ignored() {
     let next = 9;
     let forged = |length: u32, place, seq| header(place, length, 0, seq);
     let here = Place { salt: SALT, segment: 4 };
@@ -88,7 +88,7 @@ fn forged_header_right_behind_the_last_record_is_no_damage() {
 
 /// The same test, with a torn batch whose payload is a copy of the current segment.
 #[test]
-fn copy_of_an_earlier_record_right_behind_the_last_one_is_no_record() {
+fn stale_record_copy_after_the_last_record_is_ignored() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(vec![entry(1, 1)])).unwrap();
@@ -150,7 +150,7 @@ fn append_one(disk: &Memory, options: &Options, entry: &Entry) -> (String, Vec<u
 /// contains records of this same segment. The replacement is either short, or differs only in its
 /// first sector and so could complete the long batch.
 #[test]
-fn torn_batch_over_the_remains_of_a_torn_batch_leaves_what_was_acknowledged() {
+fn two_successive_torn_batches_keep_acknowledged_entries() {
     let options = Options { segment_bytes: 4096, log_keep_bytes: 0 };
     let (mut firsts, mut seconds, mut rolled) = (0, 0, 0);
     for more in 0..40 {
@@ -231,7 +231,7 @@ fn file_with_a_reader_is_not_recycled() {
 
 /// A log with thousands of segments must not keep them all open.
 #[test]
-fn old_segments_are_closed_and_still_read_and_let_go_of() {
+fn old_segments_are_closed_but_stay_readable_until_released() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     let mut last = 0;
@@ -254,7 +254,7 @@ fn old_segments_are_closed_and_still_read_and_let_go_of() {
 }
 
 #[test]
-fn parked_files_are_bounded_and_gone_with_a_start() {
+fn spare_files_are_bounded_and_removed_at_startup() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     let large = Entry { data: Bytes::from(vec![7; 2000]), ..entry(1, 1) };
@@ -282,7 +282,7 @@ fn parked_files_are_bounded_and_gone_with_a_start() {
 
 /// A segment is created only after the previous one has a synced record.
 #[test]
-fn only_record_of_a_segment_is_missed_if_the_next_one_is_there() {
+fn corrupt_sole_record_is_detected_if_a_later_segment_exists() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     let mut last = 0;

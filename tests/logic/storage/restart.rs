@@ -46,7 +46,7 @@ fn fill(log: &mut Log<Memory>, disk: &Memory, count: u64) -> u64 {
     count
 }
 
-fn assert_holds(recovery: &Recovery<Memory>, acknowledged: u64, what: &str) -> u64 {
+fn assert_recovered(recovery: &Recovery<Memory>, acknowledged: u64, what: &str) -> u64 {
     let found = recovery.tail.len() as u64;
     assert!(
         found == acknowledged || found == acknowledged + 1,
@@ -58,7 +58,7 @@ fn assert_holds(recovery: &Recovery<Memory>, acknowledged: u64, what: &str) -> u
     found
 }
 
-fn calls_of_a_fill(count: u64) -> u64 {
+fn disk_calls_to_fill(count: u64) -> u64 {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     disk.fail_at(u64::MAX, Fault::Cut);
@@ -67,8 +67,8 @@ fn calls_of_a_fill(count: u64) -> u64 {
 }
 
 #[test]
-fn power_cut_that_tears_sectors_and_names_loses_nothing_acknowledged() {
-    for call in 0..calls_of_a_fill(25) {
+fn torn_sectors_and_renames_keep_acknowledged_entries() {
+    for call in 0..disk_calls_to_fill(25) {
         for rng in 0..12 {
             let disk = Memory::default();
             let mut log = start(&disk).log;
@@ -76,7 +76,7 @@ fn power_cut_that_tears_sectors_and_names_loses_nothing_acknowledged() {
             let acknowledged = fill(&mut log, &disk, 25);
             let after = disk.after_torn_power_cut(call * 100 + rng);
             let what = format!("call {call}, rng {rng}");
-            let found = assert_holds(&start(&after), acknowledged, &what);
+            let found = assert_recovered(&start(&after), acknowledged, &what);
             // Recovered entries must survive an immediate power cut.
             assert_eq!(start(&after.after_power_cut()).tail.len() as u64, found, "{what}");
         }
@@ -88,13 +88,13 @@ fn power_cut_that_tears_sectors_and_names_loses_nothing_acknowledged() {
 #[test]
 fn start_syncs_unsynced_records() {
     let mut unsynced = 0;
-    for call in 0..calls_of_a_fill(25) {
+    for call in 0..disk_calls_to_fill(25) {
         let disk = Memory::default();
         let mut log = start(&disk).log;
         disk.fail_at(call, Fault::Io);
         let acknowledged = fill(&mut log, &disk, 25);
         let killed = disk.copy();
-        let found = assert_holds(&start(&killed), acknowledged, &format!("call {call}"));
+        let found = assert_recovered(&start(&killed), acknowledged, &format!("call {call}"));
         unsynced += found - acknowledged;
         let after = killed.after_power_cut();
         let kept = start(&after).tail.len() as u64;
@@ -123,9 +123,9 @@ impl Segments<<Memory as Disk>::File> for Prepared<'_> {
 }
 
 #[test]
-fn segment_whose_name_was_never_synced_is_durable_before_it_is_written() {
+fn unsynced_segment_name_is_made_durable_before_use() {
     let mut spares = 0;
-    for call in 0..calls_of_a_fill(25) {
+    for call in 0..disk_calls_to_fill(25) {
         let disk = Memory::default();
         let mut log = start(&disk).log;
         disk.fail_at(call, Fault::Io);
@@ -148,7 +148,7 @@ fn segment_whose_name_was_never_synced_is_durable_before_it_is_written() {
 /// A new leader's entries may start below their segment's first index. After earlier segments are
 /// released, the log starts with those entries.
 #[test]
-fn entries_that_superseded_released_ones_are_found_again() {
+fn entries_that_overwrote_released_ones_are_recovered() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(entries(1, 5, 1))).unwrap();
@@ -166,7 +166,7 @@ fn entries_that_superseded_released_ones_are_found_again() {
 }
 
 #[test]
-fn copy_of_the_own_log_in_a_torn_payload_is_no_later_record() {
+fn log_copy_in_a_torn_payload_is_not_parsed_as_records() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     for index in 1..=3 {
@@ -188,7 +188,7 @@ fn copy_of_the_own_log_in_a_torn_payload_is_no_later_record() {
 }
 
 #[test]
-fn batch_that_leaves_a_gap_is_refused_and_not_written() {
+fn batch_that_leaves_a_gap_is_rejected_and_not_written() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(entries(1, 3, 1))).unwrap();
@@ -202,7 +202,7 @@ fn batch_that_leaves_a_gap_is_refused_and_not_written() {
 }
 
 #[test]
-fn torn_header_is_blank_before_the_first_append() {
+fn torn_header_is_zeroed_before_the_first_append() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(entries(1, 2, 1))).unwrap();
@@ -217,7 +217,7 @@ fn torn_header_is_blank_before_the_first_append() {
 }
 
 #[test]
-fn zeroed_sector_before_good_records_is_refused_and_nothing_is_changed() {
+fn zeroed_sector_before_valid_records_is_rejected_without_changes() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 30);
@@ -251,7 +251,7 @@ fn bytes_of(disk: &Memory) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn tail_of_a_start_is_bounded_and_ends_with_the_last_entry() {
+fn recovered_tail_is_bounded_and_ends_with_the_last_entry() {
     let disk = Memory::default();
     let options = Options { segment_bytes: 1 << 20, log_keep_bytes: 0 };
     let mut log = recover(&disk, SALT, &options).unwrap().log;
@@ -293,7 +293,7 @@ impl Model {
     }
 
     /// Generates a random batch that, like Raft, never overwrites committed entries.
-    fn draw(&self, rng: &mut fastrand::Rng) -> Persist {
+    fn random_batch(&self, rng: &mut fastrand::Rng) -> Persist {
         let mut batch = Persist { commit_index: Index(self.commit), ..Persist::default() };
         let mut term = self.hard.term.0;
         if rng.u8(..4) == 0 {
@@ -321,7 +321,7 @@ impl Model {
         batch
     }
 
-    fn assert_is(&self, found: &Recovery<Memory>, first_index: u64, what: &str) {
+    fn assert_matches(&self, found: &Recovery<Memory>, first_index: u64, what: &str) {
         assert_eq!(found.hard_state, self.hard, "{what}");
         assert_eq!(found.commit_index, Index(self.commit), "{what}");
         let skipped = usize::try_from(first_index.saturating_sub(self.base + 1)).unwrap();
@@ -342,7 +342,7 @@ impl Model {
 
 /// Restarts repeatedly on one disk. Each run ends at a random call with a kill, a power cut or a
 /// torn write.
-fn lives(seed: u64) -> u64 {
+fn run_random_restarts(seed: u64) -> u64 {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut disk = Memory::default();
     let mut model = Model::default();
@@ -356,7 +356,7 @@ fn lives(seed: u64) -> u64 {
             if rng.u8(..6) == 0 && release(&mut log, model.commit).is_err() {
                 break;
             }
-            let batch = model.draw(&mut rng);
+            let batch = model.random_batch(&mut rng);
             if append(&mut log, &disk, &batch).is_err() {
                 pending = Some(batch);
                 break;
@@ -388,13 +388,13 @@ fn lives(seed: u64) -> u64 {
                 model = more;
             }
         }
-        model.assert_is(&found, first, &what);
+        model.assert_matches(&found, first, &what);
     }
     released
 }
 
 #[test]
 fn random_crashes_keep_acknowledged_entries() {
-    let released = (0..sample_or_full(80, 400)).map(lives).max().unwrap();
+    let released = (0..sample_or_full(80, 400)).map(run_random_restarts).max().unwrap();
     assert!(released > 20, "at most {released} entries were released in a life");
 }

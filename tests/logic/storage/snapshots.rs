@@ -92,7 +92,7 @@ fn file_that_is_truncated_while_written_is_not_installed() {
 }
 
 #[test]
-fn damaged_head_yields_to_the_older_snapshot_only_if_the_log_reaches_back() {
+fn damaged_header_falls_back_only_if_the_log_covers_the_gap() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3);
@@ -129,7 +129,7 @@ fn newer_snapshot_supersedes_a_damaged_one() {
 }
 
 #[test]
-fn record_that_the_machine_refuses_stops_the_start() {
+fn record_rejected_by_the_machine_fails_the_load() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3);
@@ -197,7 +197,7 @@ fn start_syncs_the_snapshot_directory() {
 }
 
 #[test]
-fn file_offered_again_while_it_is_checked_is_not_touched() {
+fn repeated_offer_does_not_disturb_verification() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 3000);
     for _round in 0..5 {
@@ -251,7 +251,7 @@ fn duplicate_transfer_leaves_one_file() {
 }
 
 #[test]
-fn files_being_sent_can_be_read_to_their_ends_after_they_were_removed() {
+fn snapshot_being_sent_stays_readable_after_removal() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     let first = write(&snapshots, 10, 4);
@@ -273,7 +273,7 @@ fn files_being_sent_can_be_read_to_their_ends_after_they_were_removed() {
 }
 
 #[test]
-fn file_that_is_not_what_was_offered_is_refused_and_removed() {
+fn file_that_differs_from_its_offer_is_rejected_and_removed() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 5);
     let bytes = source.read_chunk(offer.id, 0, 1 << 20).unwrap().unwrap();
@@ -300,7 +300,7 @@ fn file_that_is_not_what_was_offered_is_refused_and_removed() {
 }
 
 #[test]
-fn another_offer_takes_the_place_of_a_transfer_and_its_leftovers() {
+fn new_offer_replaces_a_partial_transfer() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let old = write(&source, 50, 5);
     let new = write(&source, 60, 5);
@@ -315,7 +315,7 @@ fn another_offer_takes_the_place_of_a_transfer_and_its_leftovers() {
 }
 
 #[test]
-fn empty_image_is_a_snapshot_too() {
+fn empty_snapshot_round_trips() {
     let disk = Memory::default();
     let file = write(&Snapshots::open(&disk).unwrap(), 1, 0);
     assert_eq!(load(&disk, 2).unwrap(), Some((1, Vec::new())));
@@ -325,7 +325,7 @@ fn empty_image_is_a_snapshot_too() {
 
 /// A node has a local and a received snapshot at the same index, and one is corrupt.
 #[test]
-fn of_two_snapshots_at_one_index_the_whole_one_is_sent() {
+fn intact_one_of_two_snapshots_at_an_index_is_sent() {
     for damaged in 0..2 {
         let disk = Memory::default();
         let snapshots = Snapshots::open(&disk).unwrap();

@@ -39,7 +39,7 @@ fn entry(index: u64) -> Entry {
 }
 
 /// Enables the seeded bug in `RAFTQ_BUG`, if the build supports it. These tests must then fail.
-fn plant() {
+fn enable_seeded_bug() {
     #[cfg(debug_assertions)]
     if let Ok(name) = std::env::var("RAFTQ_BUG") {
         use raftq::seeded_bugs::Bug;
@@ -49,7 +49,7 @@ fn plant() {
 
 /// The location of one log record.
 #[derive(Clone, Copy, Debug)]
-struct Spot {
+struct RecordSpan {
     segment: u64,
     from: usize,
     to: usize,
@@ -59,7 +59,7 @@ struct Spot {
 
 /// The previous content of the segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Former {
+enum PreviousContent {
     /// Nothing: they are new.
     Nothing,
     /// Header-only records, which are the densest possible.
@@ -68,9 +68,10 @@ enum Former {
     Forged,
 }
 
-const FORMERS: [Former; 3] = [Former::Nothing, Former::Records, Former::Forged];
+const PREVIOUS_CONTENTS: [PreviousContent; 3] =
+    [PreviousContent::Nothing, PreviousContent::Records, PreviousContent::Forged];
 
-impl Former {
+impl PreviousContent {
     fn write(self, disk: &Memory, salt: u64, segment: u64) {
         let place = Place { salt, segment: segment + 1000 };
         let header = |number: u64| match self {
@@ -88,13 +89,13 @@ impl Former {
 }
 
 /// Creates recycled segments.
-struct Used<'a> {
+struct RecycledSegments<'a> {
     disk: &'a Memory,
     salt: u64,
-    former: Former,
+    former: PreviousContent,
 }
 
-impl Segments<<Memory as Disk>::File> for Used<'_> {
+impl Segments<<Memory as Disk>::File> for RecycledSegments<'_> {
     fn next(
         &mut self,
         number: u64,
@@ -110,20 +111,20 @@ impl Segments<<Memory as Disk>::File> for Used<'_> {
 struct World {
     disk: Memory,
     identity: Identity,
-    spots: Vec<Spot>,
+    spots: Vec<RecordSpan>,
     entries: u64,
 }
 
 impl World {
     /// Creates a log of at least [`LOG_BYTES_MIN`]. Each record has one entry and a new term.
-    fn new(is_sealed: bool, former: Former) -> Self {
-        plant();
+    fn new(is_sealed: bool, former: PreviousContent) -> Self {
+        enable_seeded_bug();
         let disk = Memory::default();
         let identity = identity::make(&disk, NodeId(1)).unwrap();
         let mut log = recover(&disk, identity.salt, &options()).unwrap().log;
         let identity = identity::begin(&disk, identity).unwrap();
         former.write(&disk, identity.salt, 0);
-        let mut segments = Used { disk: &disk, salt: identity.salt, former };
+        let mut segments = RecycledSegments { disk: &disk, salt: identity.salt, former };
         let mut entries = 0;
         while log.used_bytes() < LOG_BYTES_MIN as u64 + SEGMENT_BYTES / 2 {
             entries += 1;
@@ -133,13 +134,13 @@ impl World {
             log.seal().unwrap();
         }
         let mut world = Self { disk, identity, spots: Vec::new(), entries };
-        world.find_spots(log.segment());
+        world.find_records(log.segment());
         let bytes: usize = world.spots.iter().map(|spot| spot.to - spot.from).sum();
         assert!(bytes >= LOG_BYTES_MIN && log.segment() >= 4, "{bytes} bytes");
         world
     }
 
-    fn find_spots(&mut self, last_segment: u64) {
+    fn find_records(&mut self, last_segment: u64) {
         let mut records = 0;
         for segment in 0..=last_segment {
             let bytes = self.bytes(segment);
@@ -148,7 +149,12 @@ impl World {
             while let Found::Record(record) = read(&bytes[at..], place) {
                 records += 1;
                 let (from, to) = (at, at + record.len());
-                self.spots.push(Spot { segment, from, to, entries: self.entries.min(records) });
+                self.spots.push(RecordSpan {
+                    segment,
+                    from,
+                    to,
+                    entries: self.entries.min(records),
+                });
                 at = to;
             }
         }
@@ -169,21 +175,22 @@ impl World {
     }
 
     /// Returns the record that contains a byte, and whether it is the log's last record.
-    fn spot(&self, segment: u64, at: usize) -> Option<(Spot, bool)> {
-        let holds = |spot: &Spot| spot.segment == segment && (spot.from..spot.to).contains(&at);
+    fn record_at(&self, segment: u64, at: usize) -> Option<(RecordSpan, bool)> {
+        let holds =
+            |spot: &RecordSpan| spot.segment == segment && (spot.from..spot.to).contains(&at);
         let number = self.spots.iter().position(holds)?;
         Some((self.spots[number], number + 1 == self.spots.len()))
     }
 
     /// Returns the number of entries before a record.
-    fn entries_before(&self, spot: Spot) -> u64 {
+    fn entries_before(&self, spot: RecordSpan) -> u64 {
         let number =
             self.spots.iter().position(|one| (one.segment, one.from) == (spot.segment, spot.from));
         number.unwrap().checked_sub(1).map_or(0, |before| self.spots[before].entries)
     }
 }
 
-fn append(log: &mut Log<Memory>, segments: &mut Used<'_>, index: u64) {
+fn append(log: &mut Log<Memory>, segments: &mut RecycledSegments<'_>, index: u64) {
     let batch = Persist {
         seq: index,
         hard_state: Some(HardState { term: Term(index), vote: Some(NodeId(index % 3 + 1)) }),
@@ -254,7 +261,7 @@ fn flip_all(world: &World, slice: usize) -> (u64, u64) {
             let at = bit / 8;
             let changed = world.disk.copy();
             changed.damage(&segment_name(segment), |bytes| bytes[at] ^= 1 << (bit % 8));
-            let allowed = match world.spot(segment, at) {
+            let allowed = match world.record_at(segment, at) {
                 // A corrupt last record looks like a torn write, unless its length exceeds the
                 // file.
                 Some((spot, true)) => Allowed {
@@ -273,7 +280,7 @@ fn flip_all(world: &World, slice: usize) -> (u64, u64) {
             if check(world, &changed, allowed, &format!("bit {bit} of segment {segment}")) {
                 refused += 1;
             } else {
-                cut += u64::from(matches!(world.spot(segment, at), Some((_, true))));
+                cut += u64::from(matches!(world.record_at(segment, at), Some((_, true))));
             }
             bit += step(slice);
         }
@@ -283,8 +290,8 @@ fn flip_all(world: &World, slice: usize) -> (u64, u64) {
 }
 
 #[test]
-fn every_flipped_bit_of_a_log_is_refused_or_in_the_last_record() {
-    for former in FORMERS {
+fn every_flipped_log_bit_is_rejected_unless_in_the_last_record() {
+    for former in PREVIOUS_CONTENTS {
         let (refused, _cut) = flip_all(&World::new(false, former), sample_or_full(7817, 977));
         assert!(refused > sample_or_full(50, 400), "{former:?}: {refused} refused");
     }
@@ -292,12 +299,14 @@ fn every_flipped_bit_of_a_log_is_refused_or_in_the_last_record() {
 
 /// In the last record a bit flip resembles a torn write, so no offset is skipped.
 #[test]
-fn flipped_last_record_is_cut_and_a_sealed_one_is_refused() {
-    for (is_sealed, former) in
-        [(false, Former::Nothing), (true, Former::Nothing), (false, Former::Records)]
-    {
+fn corrupt_last_record_is_truncated_unless_sealed() {
+    for (is_sealed, former) in [
+        (false, PreviousContent::Nothing),
+        (true, PreviousContent::Nothing),
+        (false, PreviousContent::Records),
+    ] {
         let world = World::new(is_sealed, former);
-        let records: Vec<Spot> = world.spots.iter().rev().take(2).copied().collect();
+        let records: Vec<RecordSpan> = world.spots.iter().rev().take(2).copied().collect();
         let (mut refused, mut cut) = (0, 0);
         for spot in &records {
             let bits = (spot.from * 8..spot.to * 8).step_by(step(sample_or_full(101, 13)));
@@ -323,8 +332,8 @@ fn flipped_last_record_is_cut_and_a_sealed_one_is_refused() {
 }
 
 #[test]
-fn every_truncation_of_a_log_file_is_refused_or_loses_nothing() {
-    for former in FORMERS {
+fn every_truncation_of_a_log_file_is_rejected_or_loses_nothing() {
+    for former in PREVIOUS_CONTENTS {
         truncate_all(&World::new(false, former));
     }
 }
@@ -342,7 +351,7 @@ fn truncate_all(world: &World) {
         for length in lengths_here.filter(|length| *length < SEGMENT_BYTES as usize) {
             let changed = world.disk.copy();
             changed.damage(&segment_name(segment), |bytes| bytes.truncate(length));
-            let allowed = match world.spot(segment, length) {
+            let allowed = match world.record_at(segment, length) {
                 Some((spot, _)) => Allowed::refusal(segment, spot.from),
                 // The blank header after the last record distinguishes a complete file from a
                 // truncated one.
@@ -358,8 +367,8 @@ fn truncate_all(world: &World) {
 }
 
 #[test]
-fn zeroed_tail_of_every_length_leaves_every_whole_record() {
-    for former in FORMERS {
+fn zeroed_tail_of_any_length_keeps_complete_records() {
+    for former in PREVIOUS_CONTENTS {
         zero_tails(&World::new(false, former));
     }
 }
@@ -371,7 +380,7 @@ fn zero_tails(world: &World) {
         let changed = world.disk.copy();
         changed.damage(&segment_name(last), |bytes| bytes[from..].fill(0));
         // Zeroing bytes that were already zero loses nothing.
-        let is_whole = |spot: &&Spot| {
+        let is_whole = |spot: &&RecordSpan| {
             spot.segment < last || bytes[from.min(spot.to)..spot.to].iter().all(|byte| *byte == 0)
         };
         let entries = world.spots.iter().take_while(is_whole).last().map_or(0, |spot| spot.entries);
@@ -381,7 +390,7 @@ fn zero_tails(world: &World) {
 
 /// Term and vote are stored as a log record, and a granted vote must never be lost.
 #[test]
-fn every_change_of_a_record_of_votes_is_seen() {
+fn every_corruption_of_a_vote_record_is_detected() {
     let disk = Memory::default();
     let identity = identity::make(&disk, NodeId(1)).unwrap();
     let options = Options { segment_bytes: 600, log_keep_bytes: 0 };
@@ -416,7 +425,7 @@ fn every_change_of_a_record_of_votes_is_seen() {
 }
 
 #[test]
-fn every_change_of_an_identity_is_refused() {
+fn every_corruption_of_the_identity_is_rejected() {
     let disk = Memory::default();
     let identity = identity::make(&disk, NodeId(7)).unwrap();
     identity::begin(&disk, identity).unwrap();
@@ -465,7 +474,7 @@ fn load(disk: &Memory, log_first: u64) -> Result<Option<Loaded>, SnapshotError> 
 }
 
 #[test]
-fn changed_snapshot_is_never_loaded() {
+fn corrupt_snapshot_is_never_loaded() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     let records = |index: u64| -> Vec<Vec<u8>> {
@@ -517,7 +526,7 @@ fn changed_snapshot_is_never_loaded() {
 /// Checks that the sweep locates the log's records correctly.
 #[test]
 fn sweep_fixture_is_valid() {
-    let world = World::new(true, Former::Records);
+    let world = World::new(true, PreviousContent::Records);
     assert!(!check(&world, &world.disk.copy(), Allowed::entries(world.entries), "unchanged"));
     assert_eq!(world.spots.last().map(|spot| spot.to - spot.from), Some(HEADER_BYTES));
 }

@@ -48,7 +48,7 @@ fn trickle(bytes: &[u8], pieces: impl Iterator<Item = usize>) -> (Vec<Frame>, us
 
 proptest! {
     #[test]
-    fn frames_survive_the_wire_in_any_pieces(
+    fn frames_decode_from_arbitrary_chunks(
         frames in vec(any_frame(), 0..6),
         pieces in vec(1_usize..200, 1..50),
     ) {
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_refused_without_a_panic(noise in vec(any::<u8>(), 0..2000), limit in 0_usize..5000) {
+    fn random_bytes_cause_no_panic(noise in vec(any::<u8>(), 0..2000), limit in 0_usize..5000) {
         let mut codec = FrameCodec::new(limit);
         let mut buffer = BytesMut::from(noise.as_slice());
         while let Ok(Some(frame)) = codec.decode(&mut buffer) {
@@ -70,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn every_flipped_bit_is_found(frame in any_frame(), at in any::<prop::sample::Index>(), bit in 0_u8..8) {
+    fn every_flipped_bit_is_detected(frame in any_frame(), at in any::<prop::sample::Index>(), bit in 0_u8..8) {
         let mut bytes = wire(&[frame]);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
@@ -85,7 +85,7 @@ proptest! {
 }
 
 #[test]
-fn length_above_the_limit_is_refused_by_the_header_alone() {
+fn length_above_the_limit_is_rejected_by_the_header_alone() {
     for (limit, claimed) in
         [(HELLO_BYTES_MAX, 4097_u32), (BODY_BYTES_MAX, 4_194_305), (BODY_BYTES_MAX, u32::MAX)]
     {
@@ -126,7 +126,7 @@ fn limit_is_raised_after_the_handshake() {
 
 /// A header that claims 4 MiB must not allocate 4 MiB. The buffer grows as data arrives.
 #[test]
-fn large_frame_that_trickles_reserves_little_ahead() {
+fn slow_large_frame_has_bounded_preallocation() {
     let large = frame(0x53, &vec![9; 2 << 20]);
     let bytes = wire(std::slice::from_ref(&large));
     let (frames, ahead) = trickle(&bytes[..HEADER_BYTES + 1], std::iter::repeat(1));

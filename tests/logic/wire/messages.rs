@@ -32,7 +32,7 @@ use super::strategies::{any_message, new_job, update};
 use crate::support::samples::{Any, samples, wire};
 
 /// Decodes a frame with every decoder. None may panic.
-fn read_everywhere(frame: &Frame) {
+fn decode_as_every_kind(frame: &Frame) {
     let read: [Result<(), WireError>; 8] = [
         Hello::from_frame(frame).map(drop),
         Welcome::from_frame(frame).map(drop),
@@ -48,24 +48,24 @@ fn read_everywhere(frame: &Frame) {
 
 proptest! {
     #[test]
-    fn every_message_survives_the_wire(message in any_message(), corr in any::<u32>()) {
+    fn every_message_round_trips(message in any_message(), corr in any::<u32>()) {
         let frame = message.to_frame(corr);
         prop_assert_eq!(Any::from_frame(&frame), Ok(message));
     }
 
     #[test]
-    fn no_body_makes_any_reader_panic(
+    fn random_bodies_cause_no_panic(
         at in 0..kind::ALL.len(),
         noise in vec(any::<u8>(), 0..300),
         flags in any::<u8>(),
     ) {
         let frame = Frame { kind: kind::ALL[at].0, flags: flags & 1, group: 0, corr: 1, body: noise.into() };
-        read_everywhere(&frame);
+        decode_as_every_kind(&frame);
     }
 
     /// Nearly valid input reaches deeper into the decoders than noise does.
     #[test]
-    fn no_damaged_message_makes_any_reader_panic(
+    fn corrupted_messages_cause_no_panic(
         at in any::<prop::sample::Index>(),
         hits in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),
@@ -82,14 +82,14 @@ proptest! {
             body[place] = byte;
         }
         frame.body = body.clone().into();
-        read_everywhere(&frame);
+        decode_as_every_kind(&frame);
         body.truncate(cut.index(body.len()));
         frame.body = body.into();
-        read_everywhere(&frame);
+        decode_as_every_kind(&frame);
     }
 
     #[test]
-    fn scan_and_skip_agree_on_noise(noise in vec(any::<u8>(), 0..200)) {
+    fn scan_and_skip_agree_on_random_bytes(noise in vec(any::<u8>(), 0..200)) {
         let mut reader = msgpack::Reader::new(&noise);
         let skipped = reader.skip().and_then(|()| reader.finish());
         if msgpack::scan(&noise).is_ok() {
@@ -98,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn sizes_that_fill_batches_are_upper_bounds(job in new_job(), update in update()) {
+    fn batch_size_estimates_are_upper_bounds(job in new_job(), update in update()) {
         let one = |request: Request| request.to_frame(1).body.len();
         let empty = one(Request::SubmitBatch(Vec::new()));
         let (job_bytes, update_bytes) = (job_bytes_max(&job), update_bytes_max(&update));
@@ -136,7 +136,7 @@ fn job(id: u8, output: usize, body: Option<Body>) -> JobView {
     }
 }
 
-fn reread(reply: &Reply) -> Reply {
+fn round_trip(reply: &Reply) -> Reply {
     let frame = reply.to_frame(9);
     assert!(frame.body.len() <= BODY_BYTES_MAX, "{} bytes", frame.body.len());
     Reply::from_frame(&frame).expect("our own reply")
@@ -147,24 +147,24 @@ fn oversized_page_is_truncated_and_flagged() {
     let jobs: Vec<JobView> =
         (0..1000_u16).map(|n| job(n.to_be_bytes()[1], 16 << 10, None)).collect();
     let long = Reply::Jobs { jobs: jobs.clone(), more: false, after: Some(JobId([0xff; 16])) };
-    let Reply::Jobs { jobs: read, more, after } = reread(&long) else { panic!("a page") };
+    let Reply::Jobs { jobs: read, more, after } = round_trip(&long) else { panic!("a page") };
     assert!(more && read.len() > 200 && read.len() < 1000, "{} jobs", read.len());
     assert_eq!(read, jobs[..read.len()]);
     assert_eq!(after, read.last().map(|job| job.id), "it goes on where it was cut");
     // Adding the read index does not change the truncation.
     let index = Index(1 << 60);
     let Reply::ReadAt { index: told, reply } =
-        reread(&Reply::ReadAt { index, reply: Box::new(long) })
+        round_trip(&Reply::ReadAt { index, reply: Box::new(long) })
     else {
         panic!("a read")
     };
     assert_eq!((told, *reply), (index, Reply::Jobs { jobs: read, more, after }));
     let small = Reply::Jobs { jobs: jobs[..9].to_vec(), more: false, after: None };
-    assert_eq!(reread(&small), small);
+    assert_eq!(round_trip(&small), small);
 }
 
 #[test]
-fn reserved_jobs_too_large_for_a_frame_are_the_first_by_fence() {
+fn oversized_reserve_response_keeps_the_lowest_fences() {
     let assignment = |fence| Assignment {
         id: JobId([1; 16]),
         queue: QueueName::default(),
@@ -175,7 +175,8 @@ fn reserved_jobs_too_large_for_a_frame_are_the_first_by_fence() {
         setup: None,
         clean: false,
     };
-    let Reply::Reserved(read) = reread(&Reply::Reserved((1..=8).rev().map(assignment).collect()))
+    let Reply::Reserved(read) =
+        round_trip(&Reply::Reserved((1..=8).rev().map(assignment).collect()))
     else {
         panic!("jobs")
     };
@@ -184,11 +185,11 @@ fn reserved_jobs_too_large_for_a_frame_are_the_first_by_fence() {
 }
 
 #[test]
-fn waited_jobs_without_room_are_refused_each_in_its_place() {
+fn oversized_wait_response_replaces_excess_jobs_with_errors() {
     let body = Some(Body::Payload(vec![0; 1 << 20].into()));
     let jobs: Vec<Result<JobView, Refusal>> =
         (0..1024_u16).map(|n| Ok(job(n.to_be_bytes()[1], 16 << 10, body.clone()))).collect();
-    let Reply::Waited(read) = reread(&Reply::Waited(jobs)) else { panic!("results") };
+    let Reply::Waited(read) = round_trip(&Reply::Waited(jobs)) else { panic!("results") };
     assert_eq!(read.len(), 1024);
     let fit = read.iter().take_while(|result| result.is_ok()).count();
     assert!(fit > 100, "only {fit} fit");
@@ -201,13 +202,13 @@ fn waited_jobs_without_room_are_refused_each_in_its_place() {
 }
 
 #[test]
-fn longest_refusals_of_the_largest_batch_fit() {
+fn largest_batch_of_longest_errors_fits_a_frame() {
     let refusal = Refusal {
         retry_after_ms: Some(u64::MAX),
         ..Refusal::new(Code::InvalidArgument, "é".repeat(9000))
     };
     let Reply::SubmittedBatch(read) =
-        reread(&Reply::SubmittedBatch(vec![Err(refusal); BATCH_JOBS_MAX]))
+        round_trip(&Reply::SubmittedBatch(vec![Err(refusal); BATCH_JOBS_MAX]))
     else {
         panic!("results")
     };
@@ -216,11 +217,11 @@ fn longest_refusals_of_the_largest_batch_fit() {
     assert_eq!(message.len(), 512, "cut at a whole character");
     let taken = Ok(Submitted { id: JobId::default(), created: true, index: None });
     let all = Reply::SubmittedBatch(vec![taken; ATOMIC_JOBS_MAX]);
-    assert_eq!(reread(&all), all);
+    assert_eq!(round_trip(&all), all);
 }
 
 #[test]
-fn answer_that_cannot_be_cut_is_refused_instead() {
+fn oversized_response_that_cannot_be_truncated_becomes_an_error() {
     let queues: Vec<QueueName> =
         (0..64).map(|n| QueueName::new(&format!("{n:064}")).expect("a name")).collect();
     let worker = |n: u64| WorkerView {
@@ -234,14 +235,15 @@ fn answer_that_cannot_be_cut_is_refused_instead() {
         registered_ms: Millis(0),
         intake: raftq::jobs::intake::Intake::Open,
     };
-    let Reply::Refused(refusal) = reread(&Reply::Workers((0..2000).map(worker).collect())) else {
+    let Reply::Refused(refusal) = round_trip(&Reply::Workers((0..2000).map(worker).collect()))
+    else {
         panic!("a refusal")
     };
     assert_eq!((refusal.code, refusal.unknown), (Code::ResourceExhausted, false));
 }
 
 #[test]
-fn lists_at_their_bound_pass_and_one_more_is_refused_by_name() {
+fn lists_are_accepted_at_their_limit_and_rejected_above() {
     let ids = |count| vec![JobId::default(); count];
     let jobs = |count| {
         let job = NewJob {
@@ -301,7 +303,7 @@ fn lists_at_their_bound_pass_and_one_more_is_refused_by_name() {
 }
 
 #[test]
-fn limits_that_may_be_lowered_are_lowered() {
+fn excessive_limits_are_clamped() {
     let lowered = |request: Request| Request::from_frame(&request.to_frame(1)).expect("a request");
     let worker = WorkerId::built_in(NodeId(1));
     let incarnation = Incarnation(1);
@@ -320,7 +322,7 @@ fn limits_that_may_be_lowered_are_lowered() {
 }
 
 #[test]
-fn payload_of_a_megabyte_passes_and_one_byte_more_is_refused() {
+fn payload_of_a_megabyte_passes_and_one_byte_more_is_rejected() {
     let submit = |bytes| {
         let body = Body::Payload(vec![7; bytes].into());
         Request::SubmitJob(NewJob {
@@ -336,7 +338,7 @@ fn payload_of_a_megabyte_passes_and_one_byte_more_is_refused() {
 }
 
 #[test]
-fn batch_that_could_outgrow_its_entry_is_refused() {
+fn batch_too_large_for_an_entry_is_rejected() {
     let body = Body::Payload(vec![7; 1 << 20].into());
     let job = NewJob { id: JobId::default(), queue: QueueName::default(), body, options: None };
     let refused = Request::from_frame(&Request::SubmitBatch(vec![job; 2]).to_frame(1));
@@ -344,7 +346,7 @@ fn batch_that_could_outgrow_its_entry_is_refused() {
 }
 
 #[test]
-fn output_above_the_bound_is_refused_and_error_text_is_cut() {
+fn output_above_the_bound_is_rejected_and_error_text_is_cut() {
     let update = |output, error: String| {
         let verdict = Verdict {
             completed: false,
@@ -423,7 +425,7 @@ fn entries_of(frame: &Frame) -> Vec<Entry> {
 
 /// Log entries are long-lived, so a small one must not keep its whole frame in memory.
 #[test]
-fn small_entries_leave_their_frame_and_large_ones_stay_in_it() {
+fn small_entries_are_copied_and_large_ones_share_the_frame() {
     let small = Bytes::from(vec![1; SLICE_BYTES_MIN - 1]);
     let large = Bytes::from(vec![2; 100_000]);
     let frame = append_of(vec![small.clone(), large.clone(), small]);
@@ -469,7 +471,7 @@ fn entries_with_a_gap_are_never_sent() {
 }
 
 #[test]
-fn entries_beyond_the_bound_are_refused() {
+fn entries_beyond_the_bound_are_rejected() {
     let data = Bytes::from_static(&[0; 32]);
     let frame = append_of(vec![data.clone(); ENTRIES_MAX]);
     assert_eq!(entries_of(&frame).len(), ENTRIES_MAX);
@@ -478,7 +480,7 @@ fn entries_beyond_the_bound_are_refused() {
 }
 
 #[test]
-fn tiny_entries_are_rejected_before_allocation() {
+fn too_many_tiny_entries_are_rejected_before_allocation() {
     assert_eq!(entries_of(&append_of(vec![Bytes::new(); 800])).len(), 800);
     let frame = append_of(vec![Bytes::new(); 20_000]);
     let refused = PeerMessage::from_frame(&frame).expect_err("20,000 entries in 100 KB");
@@ -486,14 +488,14 @@ fn tiny_entries_are_rejected_before_allocation() {
 }
 
 #[test]
-fn chunk_above_its_bound_is_refused() {
+fn chunk_above_its_bound_is_rejected() {
     let chunk = |bytes| BulkMessage::Chunk { id: [1; 16], offset: 0, data: vec![0; bytes].into() };
     assert!(BulkMessage::from_frame(&chunk(CHUNK_BYTES).to_frame()).is_ok());
     assert!(BulkMessage::from_frame(&chunk(CHUNK_BYTES + 1).to_frame()).is_err());
 }
 
 #[test]
-fn body_with_too_many_values_is_refused_before_anything_is_made_of_it() {
+fn body_with_too_many_values_is_rejected_before_decoding() {
     // The values of an unknown key count toward the limit, so four million are rejected.
     let mut body = b"\x81\xa1x\xdd\x00\x3f\xff\xf0".to_vec();
     body.resize(body.len() + 0x3f_fff0, 0xc0);
@@ -516,7 +518,7 @@ fn rejection_indicates_retryability() {
 }
 
 #[test]
-fn version_is_the_highest_both_speak() {
+fn negotiation_picks_the_highest_common_version() {
     let hello = |version_min, version_max| Hello { version_min, version_max, ..Hello::client("x") };
     assert_eq!(hello(1, 1).version(), Some(1));
     assert_eq!(hello(0, 9).version(), Some(1));

@@ -36,8 +36,8 @@ struct Hints(Vec<usize>);
 
 impl<'de> Deserialize<'de> for Hints {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Asking;
-        impl<'de> Visitor<'de> for Asking {
+        struct HintVisitor;
+        impl<'de> Visitor<'de> for HintVisitor {
             type Value = Hints;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -52,7 +52,7 @@ impl<'de> Deserialize<'de> for Hints {
                 Ok(Hints(hints))
             }
         }
-        deserializer.deserialize_seq(Asking)
+        deserializer.deserialize_seq(HintVisitor)
     }
 }
 
@@ -65,7 +65,7 @@ fn ones(count: u32) -> Vec<u8> {
 }
 
 #[test]
-fn lists_of_elements_that_dwarf_their_bytes_are_refused_past_the_allowance() {
+fn lists_that_expand_beyond_the_memory_allowance_are_rejected() {
     let fits = u32::try_from(ALLOWANCE_BYTES / 64).unwrap();
     let List(read) = unpack::<List<Large>>(&ones(fits), Structs::Named).unwrap();
     assert_eq!(read.len(), fits as usize);
@@ -77,14 +77,14 @@ fn lists_of_elements_that_dwarf_their_bytes_are_refused_past_the_allowance() {
 }
 
 #[test]
-fn ids_and_texts_are_never_too_many_for_their_bytes() {
+fn long_id_lists_are_within_the_memory_allowance() {
     let ids: Vec<JobId> = vec![JobId([7; 16]); 100_000];
     let bytes = rmp_serde::to_vec(&ids).unwrap();
     assert_eq!(unpack::<List<JobId>>(&bytes, Structs::Named).unwrap().0, ids);
 }
 
 #[test]
-fn room_for_small_elements_grows_with_what_comes_and_not_with_the_count() {
+fn claimed_list_length_causes_no_preallocation() {
     let mut bytes = rmp_serde::to_vec(&[JobId([7; 16])]).unwrap();
     bytes.splice(..1, [0xdd, 0, 1, 0x86, 0xa0]);
     bytes.resize(bytes.len() + 99_999, 0);
@@ -104,7 +104,7 @@ fn invalid_text_gives_a_short_error() {
 }
 
 #[test]
-fn tuples_take_as_many_elements_as_they_have() {
+fn tuple_length_must_match() {
     assert_eq!(unpack::<(u8, u8)>(b"\x92\x01\x02", Structs::Named), Ok((1, 2)));
     assert!(unpack::<(u8, u8)>(b"\x91\x01", Structs::Named).is_err());
     let longer = unpack::<(u8, u8)>(b"\x93\x01\x02\x03", Structs::Named);
@@ -113,7 +113,7 @@ fn tuples_take_as_many_elements_as_they_have() {
 }
 
 /// The job with the smallest encoding.
-fn lean_job(queue: QueueName) -> JobView {
+fn minimal_job(queue: QueueName) -> JobView {
     JobView {
         id: JobId([7; 16]),
         queue,
@@ -142,10 +142,10 @@ fn lean_job(queue: QueueName) -> JobView {
 }
 
 #[test]
-fn answers_as_long_as_requests_allow_pass_at_their_leanest() {
+fn longest_lists_of_minimal_responses_are_accepted() {
     let no = || Refusal::new(Code::NotFound, "");
     let name = QueueName::new("q").unwrap();
-    let job = lean_job(name.clone());
+    let job = minimal_job(name.clone());
     let queue = QueueView {
         name,
         pending: 0,
@@ -197,7 +197,7 @@ fn answers_as_long_as_requests_allow_pass_at_their_leanest() {
 }
 
 #[test]
-fn record_of_a_snapshot_that_cannot_be_in_the_file_is_not_looked_for() {
+fn snapshot_record_longer_than_its_file_is_rejected() {
     let disk = Memory::default();
     let mut bytes = b"head".to_vec();
     bytes.extend((15_u32 << 20).to_le_bytes());

@@ -47,7 +47,7 @@ fn block(title: &str, corr: u32, message: &Any) -> String {
 }
 
 #[test]
-fn every_example_is_what_the_code_writes_and_reads() {
+fn spec_examples_match_the_codec() {
     let examples = examples();
     let missing: Vec<String> = samples()
         .iter()
@@ -80,7 +80,7 @@ fn every_example_is_what_the_code_writes_and_reads() {
 
 /// A hex block in any other format would be untested and could become outdated.
 #[test]
-fn no_hex_block_escapes_the_test() {
+fn every_hex_block_is_tested() {
     assert!(SPEC.contains(&format!("```preamble\n{}\n```", "c1 52 4a 51 0d 0a 1a 0a")));
     assert_eq!(unhex("c1 52 4a 51 0d 0a 1a 0a"), PREAMBLE);
     let mut is_open = false;

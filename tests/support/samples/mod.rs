@@ -198,8 +198,8 @@ fn raft(message: Message) -> Any {
 pub fn samples() -> Vec<(&'static str, u32, Any)> {
     let mut samples = handshake();
     samples.extend(clients());
-    samples.extend(together());
-    samples.extend(tied());
+    samples.extend(atomic_submits());
+    samples.extend(dependent_jobs());
     samples.extend(queues());
     samples.extend(groups::samples());
     samples.extend(bulk::samples());
@@ -212,7 +212,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(command_workers::samples());
     samples.extend(resources::samples());
     samples.extend(checkpoints::samples());
-    samples.extend(sayings());
+    samples.extend(worker_controls());
     samples.extend(keys());
     samples.extend(peers());
     samples.extend(bulk());
@@ -325,7 +325,7 @@ fn clients() -> Vec<(&'static str, u32, Any)> {
             "SUBMIT_JOB with options",
             40,
             Any::Request(Request::SubmitJob(NewJob {
-                options: Options::shared(asked()),
+                options: Options::shared(sample_options()),
                 ..new(other_job(), mail(), payload())
             })),
         ),
@@ -399,12 +399,12 @@ fn clients() -> Vec<(&'static str, u32, Any)> {
 }
 
 /// The jobs of a batch.
-fn counted() -> Members {
+fn batch_members() -> Members {
     Members { open: 2, completed: 5, failed: 1, closed: true, ..Members::default() }
 }
 
 /// Sample job options.
-fn asked() -> Options {
+fn sample_options() -> Options {
     Options {
         priority: 9,
         delay_ms: Some(60_000),
@@ -416,7 +416,7 @@ fn asked() -> Options {
 }
 
 /// Atomic submits.
-fn together() -> Vec<(&'static str, u32, Any)> {
+fn atomic_submits() -> Vec<(&'static str, u32, Any)> {
     vec![
         (
             "SUBMIT_BATCH, all or none",
@@ -438,7 +438,7 @@ fn together() -> Vec<(&'static str, u32, Any)> {
 }
 
 /// Jobs with prerequisites.
-fn tied() -> Vec<(&'static str, u32, Any)> {
+fn dependent_jobs() -> Vec<(&'static str, u32, Any)> {
     let tied = |id, options| {
         let body = Body::Payload(Bytes::from_static(b"hi"));
         let new = NewJob { id, queue: mail(), body, options: Options::shared(options) };
@@ -456,7 +456,7 @@ fn tied() -> Vec<(&'static str, u32, Any)> {
         fence: None,
         started_ms: None,
         options: Options::shared(callback.clone()),
-        members: Some(counted()),
+        members: Some(batch_members()),
         body: Some(payload()),
         ..view(job(), Status::Pending)
     };
@@ -473,7 +473,7 @@ fn queues() -> Vec<(&'static str, u32, Any)> {
         queue: mail(),
         attempt: 2,
         exit_code: None,
-        options: Options::shared(asked()),
+        options: Options::shared(sample_options()),
         held_ms: Some(Millis(1_730_800_001_100)),
         past: vec![AttemptView {
             attempt: 1,
@@ -816,7 +816,7 @@ fn keys() -> Vec<(&'static str, u32, Any)> {
     ]
 }
 
-fn sayings() -> Vec<(&'static str, u32, Any)> {
+fn worker_controls() -> Vec<(&'static str, u32, Any)> {
     vec![
         (
             "HEARTBEAT_ACK with news",
@@ -836,7 +836,7 @@ fn sayings() -> Vec<(&'static str, u32, Any)> {
             Any::Request(Request::ChangeWorker { worker: worker(), intake: Intake::Quiet }),
         ),
         ("CLOSE_BATCH", 50, Any::Request(Request::CloseBatch { id: job() })),
-        ("BATCH_CLOSED", 50, Any::Reply(Reply::BatchClosed(counted()))),
+        ("BATCH_CLOSED", 50, Any::Reply(Reply::BatchClosed(batch_members()))),
         ("WORKER_CHANGED", 48, Any::Reply(Reply::WorkerChanged { running: 2 })),
         (
             "REPORT_PROGRESS",

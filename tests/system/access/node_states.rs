@@ -171,7 +171,7 @@ fn steady_and_partitioned_nodes_follow_the_role_table() {
 
 /// The node does not know that the revocation, its last entry, was committed.
 #[test]
-fn a_node_that_restarts_without_a_quorum_goes_by_its_whole_log() {
+fn node_restarted_without_a_quorum_enforces_tokens_from_its_log() {
     let (mut cluster, table) = start("alone", 3);
     // A follower can apply an entry before it has written it.
     cluster.wait_durable(2);
@@ -242,7 +242,7 @@ fn replaying_joining_and_removed_nodes_admit_no_intruder() {
             wait_ready(&cluster, id);
             table.check(&addr, Serves::Everything);
             cluster.ok(&["cluster", "remove", &id.to_string()]);
-            assert_eq!(cluster.wait_end(id), Some(10));
+            assert_eq!(cluster.wait_exit(id), Some(10));
         });
         table.check(&addr, Serves::Nothing);
     }
@@ -251,7 +251,7 @@ fn replaying_joining_and_removed_nodes_admit_no_intruder() {
 }
 
 #[test]
-fn an_empty_node_calls_no_token_revoked() {
+fn empty_node_does_not_report_tokens_as_revoked() {
     let (mut cluster, table) = start("empty", 3);
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(3)).unwrap();

@@ -72,7 +72,7 @@ fn a_forwarding_header_turns_uid_trust_off() {
 }
 
 #[test]
-fn require_token_closes_a_relay_and_keeps_the_cluster_working() {
+fn require_token_rejects_relayed_callers_and_keeps_the_cluster_working() {
     let mut cluster = Cluster::start("relay", 3, &[]);
     let admin = Caller::with("admin", &add_token(&cluster, "admin", &["--role", "admin"]));
     let relayed = relay(cluster.addr(2));
@@ -126,7 +126,7 @@ fn the_owner_reaches_the_leader_through_the_node_on_its_own_host() {
 }
 
 #[test]
-fn require_token_and_trust_local_contradict_each_other() {
+fn require_token_conflicts_with_trust_local() {
     let dir = harness::scratch("contradiction");
     let mut node = Command::new("timeout");
     node.args(["30", raftq_binary()]);

@@ -25,7 +25,7 @@ fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> O
 }
 
 #[test]
-fn the_owner_keeps_its_rights_with_a_foreign_token_but_not_with_a_wrong_secret() {
+fn owner_keeps_its_rights_with_a_foreign_token_but_not_a_wrong_secret() {
     let cluster = Cluster::start("fallback", 1, &["--slots", "0"]);
     let outcome = |token: &str| {
         let probe = || Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);
@@ -40,7 +40,7 @@ fn the_owner_keeps_its_rights_with_a_foreign_token_but_not_with_a_wrong_secret()
 
 /// A follower applies the new token up to a heartbeat later than the leader.
 #[test]
-fn a_new_token_counts_on_every_node_immediately() {
+fn new_token_is_recognized_by_every_node_immediately() {
     let cluster = Cluster::start("new token", 3, &["--slots", "0"]);
     for id in (1..=3).cycle().take(15) {
         let reader = Caller::with("reader", &add_token(&cluster, "reader", &["--role", "reader"]));
@@ -50,7 +50,7 @@ fn a_new_token_counts_on_every_node_immediately() {
 }
 
 #[test]
-fn a_half_closed_connection_ends_with_its_token() {
+fn half_closed_connection_closes_when_its_token_is_revoked() {
     let cluster = Cluster::start("half closed", 1, &["--slots", "0"]);
     let token = add_token(&cluster, "reader", &["--role", "reader"]);
     let job = cluster.ok(&["submit", "--payload", "x"]).trim().to_owned();
@@ -147,7 +147,7 @@ fn the_leader_checks_the_caller_of_a_forwarded_write() {
 }
 
 #[test]
-fn a_token_for_some_queues_cannot_refer_to_jobs_of_others() {
+fn scoped_token_cannot_refer_to_jobs_of_other_queues() {
     let cluster = Cluster::start("references", 3, &["--slots", "0"]);
     let token = add_token(&cluster, "mail", &["--queue", "mail*"]);
     let submit = |queue: &str| {
@@ -189,7 +189,7 @@ fn a_token_for_some_queues_cannot_refer_to_jobs_of_others() {
 }
 
 #[test]
-fn a_token_for_some_queues_lists_and_cancels_its_members_of_a_batch() {
+fn scoped_token_lists_and_cancels_only_its_own_batch_members() {
     let cluster = Cluster::start("own members", 1, &["--slots", "0"]);
     let token = add_token(&cluster, "mail", &["--queue", "mail*"]);
     let id = |args: &[&str]| cluster.ok(&[args, &["--payload", "x"]].concat()).trim().to_owned();
@@ -240,13 +240,13 @@ fn a_removed_nodes_certificate_is_rejected_after_its_commands_have_finished() {
     let job = cluster.ok(&command).trim().to_owned();
     // The status is `running` before the worker has received the job.
     until("the command has started", || go.with_extension("started").exists().then_some(()));
-    cluster.wait_whole();
+    cluster.wait_connected();
     cluster.ok(&["cluster", "remove", "3"]);
     until("the certificate is rejected", || {
         (as_node_3(&cluster).status.code() == Some(7)).then_some(())
     });
     std::fs::write(go, "").unwrap();
-    assert_eq!(cluster.wait_end(3), Some(10));
+    assert_eq!(cluster.wait_exit(3), Some(10));
     let job = cluster.json(&["get", &job]);
     assert_eq!((&job["status"], &job["attempt"]), (&"completed".into(), &1.into()), "{job}");
 }

@@ -21,7 +21,7 @@ fn until_logged(cluster: &Cluster, id: usize, line: &str) {
 }
 
 #[test]
-fn warning_depends_on_the_share_of_the_lifetime_and_names_the_node() {
+fn expiry_warning_depends_on_the_remaining_lifetime_and_names_the_node() {
     let cluster = Cluster::start_encrypted("expiring", 3, &["--slots", "0"]);
     let ca = Ca::load(&cluster.tls());
     ca.node(2, (-HOUR, 23 * HOUR)).install(&tls_dir(&cluster, 2));
@@ -69,12 +69,12 @@ fn certificate_that_expires_while_the_node_runs_is_reported_and_can_be_reissued(
     until_status_says(&cluster, &format!("{}: the certificate has expired", cluster.addr(1)));
 
     exits(0, &cluster.raftq(&["cert", "reissue", cluster.tls().to_str().unwrap()]));
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert!(!get(&cluster, 1, "/").contains("has expired"));
 }
 
 #[test]
-fn expiring_ca_is_reported_but_not_a_ca_that_signed_nothing() {
+fn expiring_ca_is_reported_unless_unused() {
     let cluster = Cluster::start_encrypted("old ca", 1, &["--slots", "0"]);
     let (dir, current) = (tls_dir(&cluster, 1), Ca::load(&cluster.tls()));
     let old = Ca::new("old", (-1000 * DAY, 10 * DAY), None);

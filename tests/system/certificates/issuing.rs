@@ -15,7 +15,7 @@ fn node_files(dir: &Path) -> [String; 3] {
 }
 
 #[test]
-fn key_of_another_ca_signs_nothing() {
+fn mismatched_ca_key_cannot_sign() {
     let folder = Folder::new("mismatch");
     exits(0, &folder.raftq(&format!("{INIT} tls")));
     put(folder.0.join("tls/ca.key"), &Ca::new("old", FRESH, None).key);
@@ -29,7 +29,7 @@ fn key_of_another_ca_signs_nothing() {
 }
 
 #[test]
-fn expired_ca_signs_nothing() {
+fn expired_ca_cannot_sign() {
     let folder = Folder::new("expired ca");
     let ca = Ca::new("old", (-9 * DAY, -DAY), None);
     put(folder.0.join("tls/ca.crt"), &ca.certificate);
@@ -49,14 +49,14 @@ fn keys_are_p256() {
 }
 
 #[test]
-fn init_again_keeps_the_node_of_the_directory() {
+fn repeated_init_keeps_the_node_id() {
     let folder = Folder::new("again");
     exits(0, &folder.raftq(&format!("{INIT} --id 2 tls")));
     assert_contains(&exits(0, &folder.raftq(&format!("{INIT} tls"))), "certificate for node 2");
 }
 
 #[test]
-fn install_keeps_files_that_work() {
+fn failed_install_keeps_the_existing_files() {
     let folder = Folder::new("install");
     exits(0, &folder.raftq(&format!("{INIT} tls")));
     let other = Ca::new("other", FRESH, None);
@@ -78,7 +78,7 @@ fn install_keeps_files_that_work() {
 }
 
 #[test]
-fn cluster_made_with_all_issues_tickets_after_following_the_hint() {
+fn invite_works_after_copying_the_ca_key_as_hinted() {
     let cluster = Cluster::start_encrypted("tickets", 2, &["--slots", "0"]);
     let (first, second) = (tls_dir(&cluster, 1), tls_dir(&cluster, 2));
     let invite =

@@ -23,7 +23,7 @@ fn expire(hosts: &mut Hosts, ca: &Ca) {
 #[test]
 fn cluster_returns_after_all_node_certificates_expired() {
     let mut hosts = Hosts::on_loopback();
-    hosts.found();
+    hosts.bootstrap();
     let ca = Ca::load(&hosts.dir("queue-a").join("tls"));
     expire(&mut hosts, &ca);
     let too_early = hosts.try_run("queue-a", "raftq cluster invite 2 --tls tls");
@@ -35,14 +35,14 @@ fn cluster_returns_after_all_node_certificates_expired() {
     hosts.run("queue-a", tickets);
     hosts.start(2);
     hosts.start(3);
-    hosts.wait_whole();
+    hosts.wait_connected();
     assert_contains(&hosts.run(WORKER_HOST, "raftq list"), "load");
 }
 
 #[test]
 fn cluster_returns_after_the_ca_expired_and_its_key_was_lost() {
     let mut hosts = Hosts::on_loopback();
-    hosts.found();
+    hosts.bootstrap();
     let ca = Ca::new("expired", (-9 * DAY, -DAY), None);
     expire(&mut hosts, &ca);
     for host in NODE_HOSTS.into_iter().chain([WORKER_HOST]) {
@@ -60,14 +60,14 @@ fn cluster_returns_after_the_ca_expired_and_its_key_was_lost() {
     hosts.start(2);
     hosts.start(3);
     hosts.run("queue-a", &format!("{functions}#{third}"));
-    hosts.wait_whole();
+    hosts.wait_connected();
     assert_contains(&hosts.run(WORKER_HOST, "raftq list"), "load");
 }
 
 #[test]
 fn survivors_replace_the_ca_and_its_lost_host() {
     let mut hosts = Hosts::on_loopback();
-    hosts.found();
+    hosts.bootstrap();
     hosts.kill(1);
     fs::remove_dir_all(hosts.dir("queue-a")).unwrap();
     fs::create_dir(hosts.dir("queue-a")).unwrap();

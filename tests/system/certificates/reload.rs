@@ -12,7 +12,7 @@ use crate::support::binary::raftq_binary;
 use crate::support::certificates::{
     Ca, DAY, FRESH, Process, assert_contains, command, metric, put, read, tls_dir,
 };
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 
 const RELOADED: &str = "reloaded the certificates";
 const FAILED: &str = "certificate reload failed, keeping the previous certificates";
@@ -59,7 +59,7 @@ fn swapped_symbolic_link_is_loaded_once_and_without_an_error() {
         symlink(format!("..data/{name}"), dir.join(name)).unwrap();
     }
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
     publish("..2", 20);
     fs::remove_dir_all(dir.join("..1")).unwrap();
     until_count(&cluster, 1, RELOADED, 1);
@@ -71,7 +71,7 @@ fn swapped_symbolic_link_is_loaded_once_and_without_an_error() {
 /// Opens an HTTP event stream with a client certificate, and waits for its first byte.
 fn event_stream(cluster: &Cluster, ca: &str, own: &str) -> Box<dyn Duplex> {
     let socket = TcpStream::connect(cluster.addr(1)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let tls = Connector::new(ca.as_bytes(), Some((own.as_bytes(), own.as_bytes()))).unwrap();
     let mut stream = tls.blocking("localhost", socket).unwrap();
     let headers = "Host: localhost\r\nAccept: text/event-stream\r\n";
@@ -101,7 +101,7 @@ fn removing_a_ca_closes_only_the_connections_that_depend_on_it() {
     cluster.kill(1);
     put(dir.join("ca.crt"), &format!("{}{}", current.certificate, old.certificate));
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let mut kept = event_stream(&cluster, &current.certificate, &current.client("alice"));
     let mut closed = event_stream(&cluster, &current.certificate, &old.client("bob"));
 

@@ -5,7 +5,7 @@ use crate::support::certificates::{Ca, assert_contains, command, exits, put, tls
 use crate::support::harness::{Cluster, until};
 
 #[test]
-fn revoked_name_is_rejected_by_name_or_by_file() {
+fn certificate_is_revoked_by_name_or_by_file() {
     let cluster = Cluster::start_encrypted("revoke", 1, &["--slots", "0"]);
     let ca = Ca::load(&cluster.tls());
     let file = |name: &str| cluster.dir().join(format!("{name}.pem"));

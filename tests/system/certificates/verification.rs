@@ -53,20 +53,20 @@ fn config_check_verifies_the_certificate_of_a_node_that_joins() {
 }
 
 #[test]
-fn intermediate_as_ca_admits_only_its_own_certificates() {
+fn intermediate_ca_admits_only_its_own_certificates() {
     let root = Ca::new("company", FRESH, None);
     let [production, staging] = ["production", "staging"].map(|it| Ca::new(it, FRESH, Some(&root)));
     let mut cluster = Cluster::start("intermediate", 2, &[]);
     put(cluster.tls().join("ca.crt"), &production.certificate);
     put(cluster.tls().join("ca.key"), &production.key);
-    cluster.certify();
+    cluster.create_certificates();
     // Node 2 has a certificate from outside raftq, with the full chain.
     let mut leaf = production.node(2, FRESH);
     leaf.chain += &format!("{}{}", production.certificate, root.certificate);
     leaf.install(&tls_dir(&cluster, 2));
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "hello"]), "hello\n");
 
     let foreign = staging.client("alice") + &staging.certificate + &root.certificate;

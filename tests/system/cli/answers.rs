@@ -16,7 +16,7 @@ use crate::cli::fake_node::{
 use crate::support::harness::until;
 
 #[test]
-fn submit_prints_the_id_alone() {
+fn submit_prints_only_the_id() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     let output =
@@ -31,7 +31,7 @@ fn submit_prints_the_id_alone() {
     let words = ["echo", "a b", "--json"].map(String::from).to_vec();
     let body = Body::Command(words);
     let queue = QueueName::new("q").unwrap();
-    let sent = node.asked().into_iter().find_map(|request| match request {
+    let sent = node.received().into_iter().find_map(|request| match request {
         Request::SubmitJob(job) => Some(vec![job]),
         Request::SubmitBatch(jobs) => Some(jobs),
         _ => None,
@@ -55,7 +55,7 @@ fn submit_sends_payloads_from_text_file_and_stdin() {
         let output = node.raftq_in(&["submit", "--payload", payload], input);
         assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
         let is_submit = |request: &Request| matches!(request, Request::SubmitJob(_));
-        let last = node.asked().into_iter().rfind(is_submit);
+        let last = node.received().into_iter().rfind(is_submit);
         let Some(Request::SubmitJob(job)) = last else { panic!("{last:?}") };
         assert_eq!(job.body, Body::Payload(Bytes::copy_from_slice(bytes)));
     }
@@ -63,7 +63,7 @@ fn submit_sends_payloads_from_text_file_and_stdin() {
 }
 
 #[test]
-fn submit_and_wait_prints_the_output_as_it_is() {
+fn submit_and_wait_prints_the_output_verbatim() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let output = node.raftq(&["submit", "--wait", "--", "x"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -99,7 +99,7 @@ fn wait_timeout_exits_with_6_and_a_hint() {
 }
 
 #[test]
-fn submit_whose_outcome_is_unknown_exits_with_6_and_the_command_that_asks_again() {
+fn unknown_submit_outcome_exits_with_6_and_a_retry_command() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let id = ID.to_string();
     let args = ["submit", "--timeout", "3s", "--id", &id, "--queue", "q", "--", "sh", "-c", "it's"];
@@ -118,7 +118,7 @@ fn submit_whose_outcome_is_unknown_exits_with_6_and_the_command_that_asks_again(
 }
 
 #[test]
-fn submit_whose_connection_breaks_after_it_was_sent_is_unknown() {
+fn connection_loss_after_a_submit_gives_an_unknown_outcome() {
     let node = FakeNode::new(|_request| None);
     let output = node.raftq(&["submit", "--timeout", "3s", "--", "true"]);
     assert_eq!(
@@ -130,7 +130,7 @@ fn submit_whose_connection_breaks_after_it_was_sent_is_unknown() {
 }
 
 #[test]
-fn refusals_become_exit_codes() {
+fn rejections_become_exit_codes() {
     for (code, exit) in [
         (Code::InvalidArgument, 2),
         (Code::PermissionDenied, 7),
@@ -155,7 +155,7 @@ fn refusals_become_exit_codes() {
 }
 
 #[test]
-fn batch_prints_an_id_a_line_in_order() {
+fn batch_prints_one_id_per_line_in_order() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let ids: Vec<JobId> = (1..=2500).map(|n| JobId::new(Millis(9), n)).collect();
     let lines: Vec<String> =
@@ -167,7 +167,7 @@ fn batch_prints_an_id_a_line_in_order() {
 }
 
 #[test]
-fn batch_names_the_lines_that_were_refused_and_prints_the_others() {
+fn batch_reports_rejected_lines_and_prints_accepted_ids() {
     let node = FakeNode::new(|request| match request {
         Request::SubmitBatch(jobs) => {
             let result = |(at, job): (usize, &NewJob)| match at {
@@ -197,7 +197,7 @@ fn batch_names_the_lines_that_were_refused_and_prints_the_others() {
 }
 
 #[test]
-fn batch_whose_outcome_is_unknown_names_every_id() {
+fn unknown_batch_outcome_names_every_id() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let batch = format!("{{\"command\":[\"a\"],\"id\":\"{ID}\"}}\n{{\"command\":[\"b\"]}}\n");
     let output = node.raftq_in(&["submit", "--timeout", "3s", "--batch", "-"], batch.as_bytes());
@@ -234,7 +234,7 @@ fn get_prints_text_and_json() {
 }
 
 #[test]
-fn wait_prints_a_line_a_job() {
+fn wait_prints_one_line_per_job() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let (one, other) = (ID.to_string(), JobId([1; 16]).to_string());
     let output = node.raftq(&["wait", &one, &other]);
@@ -258,7 +258,7 @@ fn cancel_reports_already_finished_jobs() {
 }
 
 #[test]
-fn list_goes_on_page_by_page_up_to_the_limit() {
+fn list_paginates_up_to_the_limit() {
     let page = |after: u8| -> Vec<JobView> {
         (after + 1..=after + 3).map(|n| job(JobId([n; 16]), Status::Running)).collect()
     };
@@ -314,7 +314,7 @@ fn node_of(status: ClusterStatus) -> FakeNode {
 }
 
 #[test]
-fn cluster_status_has_the_fields_of_the_contract() {
+fn cluster_status_has_the_documented_fields() {
     let node = node_of(cluster(true, ["aa", "aa"]));
     let output = node.raftq(&["cluster", "status", "--json"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -336,7 +336,7 @@ fn cluster_status_has_the_fields_of_the_contract() {
 }
 
 #[test]
-fn cluster_without_a_leader_exits_with_4_and_shows_what_the_node_knows() {
+fn leaderless_status_exits_with_4_and_shows_the_local_view() {
     let node = node_of(cluster(false, ["aa", ""]));
     let output = node.raftq(&["cluster", "status", "--json", "--timeout", "3s"]);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
@@ -346,14 +346,14 @@ fn cluster_without_a_leader_exits_with_4_and_shows_what_the_node_knows() {
 }
 
 #[test]
-fn nodes_that_differ_make_the_cluster_unhealthy() {
+fn digest_mismatch_makes_the_cluster_unhealthy() {
     let output = node_of(cluster(true, ["aa", "bb"])).raftq(&["cluster", "status"]);
     assert_eq!(output.status.code(), Some(5));
     assert!(stderr(&output).contains("differ at index 64"), "{}", stderr(&output));
 }
 
 #[test]
-fn workers_and_log_are_tables_and_objects() {
+fn workers_and_log_print_as_tables_and_json() {
     let node = FakeNode::new(|request| match request {
         Request::ListWorkers => Some(Reply::Workers(vec![WorkerView {
             id: WorkerId::built_in(NodeId(1)),

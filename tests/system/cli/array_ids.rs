@@ -87,7 +87,7 @@ fn every_argument_that_takes_an_id_is_listed() {
 }
 
 #[test]
-fn every_subcommand_answers_for_an_array() {
+fn every_subcommand_handles_an_array_id() {
     let cluster = Cluster::start("array answers", 1, &[]);
     let array = submit(
         &cluster,
@@ -103,7 +103,7 @@ fn every_subcommand_answers_for_an_array() {
 }
 
 #[test]
-fn why_and_update_explain_the_elements() {
+fn why_and_update_on_an_array_describe_its_elements() {
     let cluster = Cluster::start("array why", 1, &["--slots", "2"]);
     cluster.wait_workers();
     let gate = Gate::new(&cluster, "gate");

@@ -89,7 +89,7 @@ fn retention_does_not_change_the_result() {
 }
 
 #[test]
-fn retry_is_refused_if_it_cannot_run_an_element() {
+fn retry_is_rejected_if_it_cannot_run_an_element() {
     let cluster = Cluster::start("array refused", 1, &[]);
     let id = submit(&cluster, &["--array", "1", "--unique", "key"], "false");
     assert_fails(&cluster.raftq(&["wait", &id]), 8, "1 failed");
@@ -155,7 +155,7 @@ fn submit_survives_a_failover() {
 }
 
 #[test]
-fn a_line_stays_text_in_every_encoding() {
+fn array_lines_are_passed_literally_in_every_encoding() {
     let cluster = Cluster::start("array lines", 1, &[]);
     let lines = ["café  *", " $(touch x) `id` 'a\" ;", "{id} {index} {{line}} }", "-n ~ \\t"];
     let text = lines.join("\n");

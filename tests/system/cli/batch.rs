@@ -54,7 +54,7 @@ fn node() -> FakeNode {
 }
 
 fn submitted(node: &FakeNode) -> Options {
-    let asked = node.asked();
+    let asked = node.received();
     let job = asked.iter().rev().find_map(|request| match request {
         Request::SubmitJob(job) => Some(job),
         _ => None,
@@ -63,7 +63,7 @@ fn submitted(node: &FakeNode) -> Options {
 }
 
 #[test]
-fn batch_open_submits_the_last_job_and_prints_its_id() {
+fn batch_open_submits_the_callback_and_prints_its_id() {
     let node = node();
     let id = ID.to_string();
     let words = ["batch", "open", "--id", &id, "--after-failed", "fail", "--", "./report"];

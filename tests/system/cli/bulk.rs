@@ -16,12 +16,12 @@ use crate::support::harness::{Cluster, scratch};
 const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
 
 /// A single-node cluster and a batch file.
-struct Desk {
+struct Fixture {
     cluster: Cluster,
     file: String,
 }
 
-impl Desk {
+impl Fixture {
     /// Submits the lines atomically. Returns the exit code, the lines of stdout, and stderr.
     fn submit(&self, batch: &str, more: &[&str]) -> (Option<i32>, Vec<String>, String) {
         std::fs::write(&self.file, batch).unwrap();
@@ -39,7 +39,7 @@ impl Desk {
 #[test]
 fn one_rejected_line_rejects_an_atomic_batch() {
     let dir = scratch("atomic");
-    let desk = Desk {
+    let desk = Fixture {
         cluster: Cluster::start("atomic", 1, &["--slots", "0"]),
         file: dir.join("jobs.jsonl").display().to_string(),
     };
@@ -95,7 +95,7 @@ fn one_rejected_line_rejects_an_atomic_batch() {
 }
 
 #[test]
-fn unknown_outcome_names_every_job_and_how_to_find_out() {
+fn unknown_outcome_names_every_job_with_a_hint() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let batch = format!("{{\"command\":[\"a\"],\"id\":\"{ID}\"}}\n{{\"command\":[\"b\"]}}\n");
     let args = ["submit", "--timeout", "3s", "--batch", "-", "--atomic"];
@@ -109,7 +109,9 @@ fn unknown_outcome_names_every_job_and_how_to_find_out() {
     );
     assert!(told.contains("accepted or none") && told.contains(&format!("get {ID}")), "{told}");
     assert!(
-        node.asked().iter().all(|it| matches!(it, Request::SubmitAtomic(jobs) if jobs.len() == 2))
+        node.received()
+            .iter()
+            .all(|it| matches!(it, Request::SubmitAtomic(jobs) if jobs.len() == 2))
     );
     let output = node.raftq(&["submit", "--atomic", "--", "true"]);
     assert_eq!(output.status.code(), Some(2), "it is about batches: {}", stderr(&output));
@@ -131,7 +133,7 @@ fn batch_shows_progress_on_request() {
 }
 
 #[test]
-fn drained_worker_is_waited_for_until_it_has_ended() {
+fn drain_waits_until_the_worker_exits() {
     let looks = AtomicU32::new(0);
     let node = FakeNode::new(move |request| match request {
         Request::ChangeWorker { .. } => Some(Reply::WorkerChanged { running: 2 }),

@@ -53,8 +53,8 @@ fn node() -> FakeNode {
 }
 
 /// Returns the ids in all retry and purge requests.
-fn touched(node: &FakeNode) -> Vec<JobId> {
-    let ids = node.asked().into_iter().filter_map(|request| match request {
+fn retried_or_purged(node: &FakeNode) -> Vec<JobId> {
+    let ids = node.received().into_iter().filter_map(|request| match request {
         Request::RetryJobs { ids } | Request::PurgeJobs { ids } => Some(ids),
         _ => None,
     });
@@ -72,7 +72,7 @@ fn dead_jobs_are_listed_page_by_page_with_a_short_error() {
     assert!(lines[0].starts_with("ID") && lines[0].contains("ATTEMPTS  FAILED"), "{text}");
     assert!(lines[1].ends_with("1970-01-01T00:00:00.003Z  exited with code 3~"), "{text}");
     let filters: Vec<_> = node
-        .asked()
+        .received()
         .into_iter()
         .filter_map(|request| match request {
             Request::ListJobs(filter) => filter.queue,
@@ -90,7 +90,7 @@ fn dead_jobs_are_listed_page_by_page_with_a_short_error() {
 }
 
 #[test]
-fn dead_touches_only_what_failed_though_the_node_would_do_more() {
+fn dead_retry_and_purge_affect_only_failed_jobs() {
     let [one, done, gone, stopped] = [ID, DONE, GONE, STOPPED].map(|id| id.to_string());
     for (verb, word) in [("retry", "pending"), ("purge", "purged")] {
         let node = node();
@@ -103,20 +103,20 @@ fn dead_touches_only_what_failed_though_the_node_would_do_more() {
         let text = stderr(&output);
         assert!(text.contains(&format!("job {done}: it is completed, not failed")), "{text}");
         assert!(text.contains(&format!("job {stopped}: it is cancelled")), "{text}");
-        assert_eq!(touched(&node), [ID]);
+        assert_eq!(retried_or_purged(&node), [ID]);
 
         let output = node.raftq(&["dead", verb, &done]);
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
-        assert_eq!(touched(&node), [ID], "nothing to do is nothing sent");
+        assert_eq!(retried_or_purged(&node), [ID], "nothing to do is nothing sent");
         let object = json(&node.raftq(&["dead", verb, "--json", &one]));
         assert_eq!(object, serde_json::json!({"id": one, "status": word}));
         node.raftq(&["dead", verb, "--cancelled", &done, &stopped]);
-        assert_eq!(touched(&node), [ID, ID, STOPPED]);
+        assert_eq!(retried_or_purged(&node), [ID, ID, STOPPED]);
     }
 }
 
 #[test]
-fn dead_with_all_goes_through_every_page_once_and_prints_the_count() {
+fn dead_all_visits_every_page_once_and_prints_the_count() {
     for (verb, word) in [("retry", "retried"), ("purge", "purged")] {
         let node = node();
         let output = node.raftq(&["dead", verb, "--all"]);
@@ -127,7 +127,7 @@ fn dead_with_all_goes_through_every_page_once_and_prints_the_count() {
             stderr(&output)
         );
         let all: Vec<JobId> = (1..=FAILED).map(|n| JobId([n; 16])).collect();
-        assert_eq!(touched(&node), all);
+        assert_eq!(retried_or_purged(&node), all);
         assert!(stderr(&output).contains("5 of 5 jobs"), "{}", stderr(&output));
         let object = json(&node.raftq(&["dead", verb, "--all", "--json"]));
         assert_eq!(object, serde_json::json!({word: 5, "left": 0}));
@@ -170,11 +170,15 @@ fn retry_of_all_is_split_below_level_8() {
     let output = node.raftq(&["dead", "retry", "--all"]);
     let (code, text) = (output.status.code(), stdout(&output));
     assert_eq!((code, text.as_str()), (Some(0), "3001\n"), "{}", stderr(&output));
-    assert_eq!(touched(&node), (0..3001).map(nth).collect::<Vec<_>>(), "each of them once");
+    assert_eq!(
+        retried_or_purged(&node),
+        (0..3001).map(nth).collect::<Vec<_>>(),
+        "each of them once"
+    );
 }
 
 #[test]
-fn dead_with_all_leaves_what_is_not_dead_any_more() {
+fn dead_all_skips_jobs_that_changed_meanwhile() {
     let again =
         |id: &JobId| JobView { finished_ms: Some(Millis(9999)), ..job(*id, Status::Failed) };
     let node = FakeNode::new(move |request| match request {
@@ -184,7 +188,7 @@ fn dead_with_all_leaves_what_is_not_dead_any_more() {
         }
         Request::WaitJobs { ids, .. } => Some(Reply::Waited(vec![
             Ok(job(ids[0], Status::Completed)),
-            Ok(again(&ids[1])),
+            Ok(suggested_retry(&ids[1])),
             Ok(failed(3)),
         ])),
         Request::PurgeJobs { ids } => Some(Reply::Purged(vec![Ok(()); ids.len()])),
@@ -192,7 +196,7 @@ fn dead_with_all_leaves_what_is_not_dead_any_more() {
     });
     let output = node.raftq(&["dead", "purge", "--all"]);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), "1\n"));
-    assert_eq!(touched(&node), [JobId([3; 16])]);
+    assert_eq!(retried_or_purged(&node), [JobId([3; 16])]);
 }
 
 #[test]
@@ -213,7 +217,7 @@ fn retry_of_all_skips_jobs_that_were_cancelled_meanwhile() {
     let output = node.raftq(&["dead", "retry", "--all"]);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), "298\n"));
     let retry = Request::RetryJobs { ids: (1..299).map(nth).collect() };
-    assert_eq!(node.asked().last(), Some(&retry), "the other jobs are retried in one request");
+    assert_eq!(node.received().last(), Some(&retry), "the other jobs are retried in one request");
 }
 
 #[test]
@@ -245,7 +249,7 @@ fn interrupted_dead_all_reports_progress_and_a_hint() {
 }
 
 #[test]
-fn dead_that_fails_as_a_whole_names_every_job() {
+fn unknown_dead_retry_outcome_names_every_job() {
     let node = FakeNode::new(|request| match request {
         Request::WaitJobs { ids, .. } => {
             Some(Reply::Waited(ids.iter().map(|id| Ok(job(*id, Status::Failed))).collect()))
@@ -264,7 +268,7 @@ fn dead_that_fails_as_a_whole_names_every_job() {
 }
 
 #[test]
-fn dead_show_is_for_what_failed() {
+fn dead_show_accepts_only_failed_jobs() {
     let node = node();
     let output = node.raftq(&["dead", "show", &ID.to_string()]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -279,7 +283,7 @@ fn dead_show_is_for_what_failed() {
     assert_eq!(node.raftq(&["dead", "show", &GONE.to_string()]).status.code(), Some(3));
 }
 
-fn tried() -> JobView {
+fn job_with_attempts() -> JobView {
     let past = |attempt: u32, error: &str, exit_code: Option<i32>| AttemptView {
         attempt,
         worker: Some(WorkerId::built_in(NodeId(2))),
@@ -321,7 +325,7 @@ fn node_of(job: JobView) -> FakeNode {
 
 #[test]
 fn show_prints_the_timeline() {
-    let node = node_of(tried());
+    let node = node_of(job_with_attempts());
     let output = node.raftq(&["show", &ID.to_string()]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let expected = format!(
@@ -368,7 +372,8 @@ fn show_prints_the_wait_reason() {
     assert!(text(held.clone()).ends_with("  waits until 1970-01-02T00:00:00.000Z\n"));
     let got = stdout(&node_of(held).raftq(&["get", &ID.to_string()]));
     assert!(got.contains("waits      until 1970-01-02T00:00:00.000Z"), "{got}");
-    let again = JobView { status: Status::Pending, finished_ms: None, error: None, ..tried() };
+    let again =
+        JobView { status: Status::Pending, finished_ms: None, error: None, ..job_with_attempts() };
     let again = text(again);
     assert!(again.ends_with("now                       attempt 4 waits for its turn\n"), "{again}");
     let runs = text(job(ID, Status::Running));
@@ -388,7 +393,7 @@ fn show_prints_the_wait_reason() {
 }
 
 #[test]
-fn submit_sends_what_is_asked_for() {
+fn submit_sends_the_given_options() {
     let node = fake_node::node_that_ends_jobs_as(Status::Completed);
     let output = node.raftq(&[
         "submit",
@@ -416,11 +421,11 @@ fn submit_sends_what_is_asked_for() {
     let body = Body::Command(vec!["true".into()]);
     let job =
         NewJob { options: Some(options.into()), ..NewJob::plain(ID, QueueName::default(), body) };
-    assert_eq!(node.asked(), [Request::SubmitJob(job)]);
+    assert_eq!(node.received(), [Request::SubmitJob(job)]);
 }
 
 /// Extracts the arguments of the retry command that stderr suggests, without `--addrs`.
-fn again(output: &std::process::Output) -> Vec<String> {
+fn suggested_retry(output: &std::process::Output) -> Vec<String> {
     let text = stderr(output);
     let (_, command) = text.split_once("(no duplicates): raftq --addrs ").unwrap();
     // No argument in these tests contains a space.
@@ -434,14 +439,14 @@ fn retried_submit_is_the_same_job() {
         let output = node.raftq(args);
         assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
         let jobs: Vec<NewJob> = node
-            .asked()
+            .received()
             .into_iter()
             .filter_map(|request| match request {
                 Request::SubmitJob(job) => Some(job),
                 _ => None,
             })
             .collect();
-        (jobs[0].clone(), again(&output))
+        (jobs[0].clone(), suggested_retry(&output))
     };
     let id = ID.to_string();
     let asks = "--priority 0 --ttl 1h --job-timeout 1500ms --retries 3 --backoff 10s --backoff-max 1m \

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::support::harness::{path_with_raftq, until};
 use crate::support::ports::{free_addr, free_range};
-use crate::support::service::{Folder, Logged, ends};
+use crate::support::service::{Folder, Logged, assert_exit};
 
 /// Runs until it is signalled, without leaving a long-lived child behind.
 const IDLE: &str = "echo started >&2; while :; do sleep 0.05; done";
@@ -55,17 +55,21 @@ fn command_gets_its_own_node_and_no_foreign_credentials() {
     for name in ["RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE", "RAFTQ_CA", "RAFTQ_CERT"] {
         command.env(name, "of-another-cluster");
     }
-    assert_eq!(ends(0, &mut command), "hello\n");
+    assert_eq!(assert_exit(0, &mut command), "hello\n");
     assert!(temporary_files(&folder).is_empty());
 }
 
 #[test]
 fn exit_code_is_that_of_the_command() {
     let folder = Folder::with("");
-    ends(42, &mut dev_script(&folder, "exit 42"));
-    ends(137, &mut dev_script(&folder, "kill -KILL $$"));
-    assert!(ends(127, &mut raftq(&folder, "dev -- ./missing")).contains("cannot run ./missing"));
-    assert!(ends(126, &mut raftq(&folder, "dev -- ./f.toml")).contains("cannot run ./f.toml"));
+    assert_exit(42, &mut dev_script(&folder, "exit 42"));
+    assert_exit(137, &mut dev_script(&folder, "kill -KILL $$"));
+    assert!(
+        assert_exit(127, &mut raftq(&folder, "dev -- ./missing")).contains("cannot run ./missing")
+    );
+    assert!(
+        assert_exit(126, &mut raftq(&folder, "dev -- ./f.toml")).contains("cannot run ./f.toml")
+    );
     assert!(temporary_files(&folder).is_empty());
 }
 
@@ -77,7 +81,7 @@ fn signals_reach_the_command_while_the_node_keeps_running() {
         let mut dev = Logged::start(&mut dev_script(&folder, &script), &folder.0);
         dev.wait_for("started");
         dev.signal(signal);
-        assert_eq!(dev.wait_end().code(), Some(7), "{}", dev.text());
+        assert_eq!(dev.wait_exit().code(), Some(7), "{}", dev.text());
         assert!(temporary_files(&folder).is_empty());
     }
 }
@@ -86,7 +90,7 @@ fn signals_reach_the_command_while_the_node_keeps_running() {
 fn leftover_processes_are_ended() {
     let folder = Folder::with("");
     let script = "setsid sleep 100 & echo $!; trap '' TERM; sleep 100 & echo $!";
-    let pids = ends(0, &mut dev_script(&folder, script));
+    let pids = assert_exit(0, &mut dev_script(&folder, script));
     assert_eq!(pids.lines().map(exists).collect::<Vec<_>>(), [false, false]);
 }
 
@@ -94,7 +98,7 @@ fn leftover_processes_are_ended() {
 fn failure_of_the_node_stops_the_command() {
     let folder = Folder::with("");
     let script = format!("echo $$ > pid; kill -KILL $(pgrep -P $PPID -x raftq); {IDLE}");
-    let stderr = ends(1, &mut dev_script(&folder, &script));
+    let stderr = assert_exit(1, &mut dev_script(&folder, &script));
     assert!(stderr.contains("the node was killed by signal 9"), "{stderr}");
     assert!(!exists(&fs::read_to_string(folder.0.join("pid")).unwrap()));
     assert!(temporary_files(&folder).is_empty());
@@ -106,9 +110,9 @@ fn node_without_a_command_runs_until_a_signal() {
     let (mut dev, addr) = serve(&folder, &format!("dev --port {port}"));
     assert_eq!(addr, format!("127.0.0.1:{port}"));
     let submit = format!("--addrs {addr} submit --wait -- echo hello");
-    assert_eq!(ends(0, &mut raftq(&folder, &submit)), "hello\n");
+    assert_eq!(assert_exit(0, &mut raftq(&folder, &submit)), "hello\n");
     dev.signal(Signal::INT);
-    assert_eq!(dev.wait_end().code(), Some(0), "{}", dev.text());
+    assert_eq!(dev.wait_exit().code(), Some(0), "{}", dev.text());
     assert!(dev.text().contains(&format!("set RAFTQ_ADDRS={addr}")), "{}", dev.text());
     assert!(TcpStream::connect(&addr).is_err() && temporary_files(&folder).is_empty());
 }
@@ -119,10 +123,10 @@ fn killed_supervisor_leaves_no_node_and_the_next_start_removes_its_data() {
     let (mut dev, line) = serve(&folder, &format!("dev --json --port {}", free_range(1)));
     let ready: serde_json::Value = serde_json::from_str(&line).unwrap();
     dev.signal(Signal::KILL);
-    dev.wait_end();
+    dev.wait_exit();
     until("the node exits", || TcpStream::connect(ready["addr"].as_str()?).err());
     assert_eq!(temporary_files(&folder), [PathBuf::from(ready["data"].as_str().unwrap())]);
-    ends(0, &mut raftq(&folder, "dev -- true"));
+    assert_exit(0, &mut raftq(&folder, "dev -- true"));
     assert!(temporary_files(&folder).is_empty());
 }
 
@@ -130,7 +134,7 @@ fn killed_supervisor_leaves_no_node_and_the_next_start_removes_its_data() {
 fn port_in_use_is_rejected_before_the_command_runs() {
     let (folder, taken) = (Folder::with(""), TcpListener::bind("127.0.0.1:0").unwrap());
     let line = format!("dev --port {} -- touch ran", taken.local_addr().unwrap().port());
-    assert!(ends(1, &mut raftq(&folder, &line)).contains("--port 0"));
+    assert!(assert_exit(1, &mut raftq(&folder, &line)).contains("--port 0"));
     assert!(!folder.0.join("ran").exists() && temporary_files(&folder).is_empty());
 }
 
@@ -138,7 +142,10 @@ fn port_in_use_is_rejected_before_the_command_runs() {
 fn kept_jobs_survive_a_move_to_another_port() {
     let (folder, first, second) = (Folder::with(""), free_range(1), free_range(1));
     let on = |port: u16, command: &str| {
-        ends(0, &mut raftq(&folder, &format!("dev --data a/b --port {port} -- raftq {command}")))
+        assert_exit(
+            0,
+            &mut raftq(&folder, &format!("dev --data a/b --port {port} -- raftq {command}")),
+        )
     };
     let id = on(first, "submit --queue mail --payload kept");
     assert!(on(second, &format!("get {}", id.trim())).contains("pending"));

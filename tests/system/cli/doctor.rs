@@ -102,7 +102,7 @@ impl Writer {
 }
 
 /// Writes 60 entries in several segments, with snapshots at 20 and 40.
-fn good(path: &Path) {
+fn write_healthy_directory(path: &Path) {
     let writer = Writer::open(path, 2000);
     writer.fill(1, 60, 80);
     writer.snapshot(20);
@@ -112,7 +112,7 @@ fn good(path: &Path) {
 }
 
 /// Returns the modification time and contents of everything under `path`.
-fn portrait(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+fn snapshot_tree(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
     let mut portrait = BTreeMap::new();
     let mut folders = vec![path.to_path_buf()];
     while let Some(folder) = folders.pop() {
@@ -131,7 +131,7 @@ fn portrait(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
     portrait
 }
 
-struct Said {
+struct DoctorOutput {
     code: i32,
     text: String,
     json: Value,
@@ -139,8 +139,8 @@ struct Said {
 }
 
 /// Runs with text and JSON output. Asserts equal exit codes and an unchanged directory.
-fn doctor(path: &Path) -> Said {
-    let before = path.is_dir().then(|| portrait(path));
+fn doctor(path: &Path) -> DoctorOutput {
+    let before = path.is_dir().then(|| snapshot_tree(path));
     let ask = |more: &[&str]| {
         let mut command = Command::new(raftq_binary());
         command.arg("doctor").arg("--data").arg(path).args(more).output().unwrap()
@@ -148,9 +148,9 @@ fn doctor(path: &Path) -> Said {
     let (text, json) = (ask(&[]), ask(&["--json"]));
     assert_eq!(text.status.code(), json.status.code());
     if let Some(before) = before {
-        assert!(portrait(path) == before, "{} has changed", path.display());
+        assert!(snapshot_tree(path) == before, "{} has changed", path.display());
     }
-    Said {
+    DoctorOutput {
         code: text.status.code().unwrap(),
         text: String::from_utf8(text.stdout).unwrap(),
         json: serde_json::from_slice(&json.stdout).unwrap_or_default(),
@@ -198,7 +198,7 @@ fn opens(path: &Path) -> bool {
     good
 }
 
-fn assert_broken(path: &Path, file: &str, advice: &str) -> Said {
+fn assert_broken(path: &Path, file: &str, advice: &str) -> DoctorOutput {
     let said = doctor(path);
     assert_eq!(said.code, 5, "{}{}", said.text, said.errors);
     let broken = said.json.get("broken").and_then(|it| it.as_array()).unwrap();
@@ -213,7 +213,7 @@ fn assert_broken(path: &Path, file: &str, advice: &str) -> Said {
 #[test]
 fn healthy_directory_gets_a_full_report() {
     let scratch = Scratch::new("good");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let said = doctor(&scratch.data());
     assert_eq!(said.code, 0, "{}", said.text);
     let json = &said.json;
@@ -241,9 +241,9 @@ fn healthy_directory_gets_a_full_report() {
 }
 
 #[test]
-fn torn_tail_is_healthy_and_located() {
+fn torn_tail_is_reported_but_healthy() {
     let scratch = Scratch::new("torn");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let segments = files(&scratch.data(), "log-");
     let last = &segments[segments.len() - 2];
     // Simulate a torn write of the last record.
@@ -261,7 +261,7 @@ fn torn_tail_is_healthy_and_located() {
 #[test]
 fn log_faults_have_file_and_offset() {
     let scratch = Scratch::new("log");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let segments = files(&scratch.data(), "log-");
     assert!(segments.len() > 4, "{segments:?}");
     damage(&segments[0], |bytes| bytes[300] ^= 1);
@@ -289,7 +289,7 @@ fn log_faults_have_file_and_offset() {
 #[test]
 fn missing_files_are_reported() {
     let scratch = Scratch::new("missing");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let aside = scratch.0.join("aside");
     // Skip the oldest segment: a snapshot covers it, so its absence looks like compaction.
     for file in files(&scratch.data(), "log-").iter().skip(1).rev().skip(1) {
@@ -313,7 +313,7 @@ fn missing_files_are_reported() {
 #[test]
 fn damaged_identity_leaves_the_rest_unchecked() {
     let scratch = Scratch::new("identity");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let identity = scratch.data().join("identity");
     let whole = fs::read(&identity).unwrap();
     damage(&identity, |bytes| bytes[9] ^= 4);
@@ -329,7 +329,7 @@ fn damaged_identity_leaves_the_rest_unchecked() {
 #[test]
 fn damaged_snapshot_is_reported_with_its_impact() {
     let scratch = Scratch::new("snapshot");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     let snapshots = files(&scratch.data(), "snap-");
     // The log reaches back to the older snapshot.
     damage(&snapshots[1], |bytes| bytes[1000] ^= 1);
@@ -342,9 +342,9 @@ fn damaged_snapshot_is_reported_with_its_impact() {
 }
 
 #[test]
-fn leftovers_are_named_and_are_no_damage() {
+fn leftover_files_are_listed_but_are_not_damage() {
     let scratch = Scratch::new("leftovers");
-    good(&scratch.data());
+    write_healthy_directory(&scratch.data());
     // Released segments that are kept for reuse.
     let parked = files(&scratch.data(), "log.tmp-").len();
     for left in ["snap.tmp", "log.tmp-00000000000000ff", "identity.tmp", "notes.txt"] {

@@ -11,14 +11,14 @@ use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::write_stdin;
-use crate::support::scripted_node::{Node, Seen};
+use crate::support::scripted_node::{Node, Received};
 
 pub(crate) const ID: JobId = JobId([0xab; 16]);
 
 /// A fake single-node cluster. Its threads run until the test process exits.
 pub(crate) struct FakeNode {
     pub(crate) addr: String,
-    seen: Seen,
+    seen: Received,
 }
 
 impl FakeNode {
@@ -69,7 +69,7 @@ impl FakeNode {
         command
     }
 
-    pub(crate) fn asked(&self) -> Vec<Request> {
+    pub(crate) fn received(&self) -> Vec<Request> {
         self.seen.requests()
     }
 }

@@ -71,7 +71,7 @@ fn assert_describes_everything(text: &str, path: &str, command: &Command) {
 }
 
 #[test]
-fn short_help_fits_a_screen_and_names_the_rest() {
+fn short_help_fits_a_screen_and_names_every_option() {
     for (path, command) in all_commands() {
         for columns in [None, Some(80)] {
             let help = printed(&format!("{path} -h"), columns);
@@ -91,7 +91,7 @@ fn no_arguments_print_the_short_help_as_an_error() {
 }
 
 #[test]
-fn long_help_keeps_everything() {
+fn long_help_describes_every_option() {
     for (path, command) in all_commands() {
         let help = printed(&format!("{path} --help"), None);
         assert_names_everything(&help, &path, &command);
@@ -101,7 +101,7 @@ fn long_help_keeps_everything() {
 }
 
 #[test]
-fn manual_pages_keep_everything() {
+fn manual_pages_describe_every_option() {
     let dir = std::env::temp_dir().join(format!("raftq-manual-pages-{}", process::id()));
     assert!(process::Command::new(raftq_binary()).arg("man").arg(&dir).status().unwrap().success());
     for (path, command) in all_commands() {
@@ -116,7 +116,7 @@ fn manual_pages_keep_everything() {
 }
 
 #[test]
-fn completions_keep_everything() {
+fn completions_list_every_option() {
     let script = printed("raftq completions bash", None).replace("__subcmd", "");
     for (path, command) in all_commands() {
         let case = format!(" {})\n", path.replace([' ', '-'], "__"));
@@ -138,7 +138,7 @@ fn assert_only_tip(line: &str, advice: &str) {
 }
 
 #[test]
-fn familiar_words_get_the_right_tip() {
+fn common_command_mistakes_get_a_tip() {
     for (line, advice) in [
         ("raftq retry 1234abcd", "raftq dead retry ID"),
         ("raftq --json kill 1234abcd", "raftq cancel ID"),
@@ -170,7 +170,7 @@ fn memory_and_gpu_flags_point_to_the_resource_flag_of_their_command() {
 }
 
 #[test]
-fn timeout_among_the_options_of_a_job_gets_a_note() {
+fn timeout_flag_among_job_options_gets_a_note() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let raftq = |line: &str| node.raftq(&line.split(' ').collect::<Vec<_>>());
     let is_noted = |line: &str| {

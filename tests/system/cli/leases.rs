@@ -217,7 +217,7 @@ fn drain_waits_for_a_detached_attempt() {
 }
 
 #[test]
-fn old_worker_is_blamed_for_a_short_lease() {
+fn short_lease_of_an_old_worker_is_explained() {
     let cluster = Cluster::start("old worker", 1, &[]);
     let (id, _heartbeats) = start(&cluster, "old", None, "--lease 1h");
     let lease = &cluster.json(&["get", &id])["attempt_lease"];

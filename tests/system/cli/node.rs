@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::support::binary::raftq_binary;
 use crate::support::ports::free_addr;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A single-node cluster. Dropping it kills the process and removes its directory.
 struct Node {
@@ -45,10 +45,10 @@ impl Node {
     }
 
     /// Returns the log up to the "listens on" line.
-    fn first_words(&self) -> String {
+    fn startup_log(&self) -> String {
         let mut words = String::new();
         loop {
-            let line = self.log.recv_timeout(PATIENCE).unwrap();
+            let line = self.log.recv_timeout(WAIT_TIMEOUT).unwrap();
             words.push_str(&line);
             words.push('\n');
             if line.contains("node 1 listens on") {
@@ -69,7 +69,7 @@ impl Drop for Node {
 #[test]
 fn mismatched_listen_address_warns() {
     let (listen, own) = (free_addr(), free_addr());
-    let log = Node::start("elsewhere", &listen, &own).first_words();
+    let log = Node::start("elsewhere", &listen, &own).startup_log();
     let warning = log.lines().find(|line| line.contains("WARN")).unwrap_or_default();
     for word in [listen.as_str(), &own, "--listen", "--peers", "NAT"] {
         assert!(warning.contains(word), "{word:?} is missing: {log}");
@@ -80,10 +80,10 @@ fn mismatched_listen_address_warns() {
 fn matching_listen_address_logs_settings_without_warnings() {
     let addr = free_addr();
     let node = Node::start("settings", &addr, &addr);
-    let log = node.first_words();
+    let log = node.startup_log();
     assert!(!log.contains("WARN"), "{log}");
     let mut stream = TcpStream::connect(&addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(b"config\nquit\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();

@@ -40,7 +40,7 @@ fn full() -> File {
 }
 
 /// Runs the CLI twice: with stdout on a full device, and on a closed pipe.
-fn to_nowhere(node: &FakeNode, args: &[&str]) -> [Output; 2] {
+fn run_with_broken_stdout(node: &FakeNode, args: &[&str]) -> [Output; 2] {
     [run_to(&mut node.command(args), full()), run_to(&mut node.command(args), closed_pipe())]
 }
 
@@ -52,7 +52,7 @@ fn words(body: &Body) -> &[String] {
 }
 
 #[test]
-fn unprintable_id_goes_to_stderr_and_fails() {
+fn id_goes_to_stderr_with_an_error_if_stdout_fails() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     for args in [
@@ -60,7 +60,7 @@ fn unprintable_id_goes_to_stderr_and_fails() {
         &["submit", "--json", "--id", &id, "--", "true"],
         &["submit", "--wait", "--id", &id, "--", "true"],
     ] {
-        for output in to_nowhere(&node, args) {
+        for output in run_with_broken_stdout(&node, args) {
             assert_eq!(output.status.code(), Some(1), "{args:?}: {}", stderr(&output));
             assert!(stderr(&output).contains(&id), "{args:?}: {}", stderr(&output));
             assert!(stderr(&output).contains("cannot write to stdout"), "{}", stderr(&output));
@@ -87,7 +87,7 @@ fn id_goes_to_stderr_if_stdout_is_closed() {
 }
 
 #[test]
-fn unprintable_batch_ids_go_to_stderr() {
+fn batch_ids_go_to_stderr_if_stdout_fails() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let path = std::env::temp_dir().join(format!("raftq-unprinted-{}", std::process::id()));
     let batch = format!(
@@ -95,7 +95,7 @@ fn unprintable_batch_ids_go_to_stderr() {
          {{\"command\":[\"c\"],\"id\":\"{OTHER}\",\"wait\":true}}\n"
     );
     std::fs::write(&path, batch).unwrap();
-    let outputs = to_nowhere(&node, &["submit", "--batch", path.to_str().unwrap()]);
+    let outputs = run_with_broken_stdout(&node, &["submit", "--batch", path.to_str().unwrap()]);
     std::fs::remove_file(&path).unwrap();
     for output in outputs {
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
@@ -121,7 +121,7 @@ fn broken_pipe_is_ignored_only_for_repeatable_output() {
     let list = run_to(&mut node_of_jobs.command(&["list"]), closed_pipe());
     assert_eq!((list.status.code(), stderr(&list).as_str()), (Some(0), ""));
     for verb in ["wait", "cancel"] {
-        for output in to_nowhere(&node, &[verb, &id]) {
+        for output in run_with_broken_stdout(&node, &[verb, &id]) {
             assert_eq!(output.status.code(), Some(1), "{verb}");
             assert!(stderr(&output).contains("cannot write to stdout"), "{}", stderr(&output));
         }
@@ -129,7 +129,7 @@ fn broken_pipe_is_ignored_only_for_repeatable_output() {
 }
 
 /// `ID` has completed, `GONE` is unknown, and any other job is running.
-fn node_of_three_fates() -> FakeNode {
+fn node_with_mixed_statuses() -> FakeNode {
     let no_such = || Refusal::new(Code::NotFound, "no such job");
     FakeNode::new(move |request| match request {
         Request::WaitJobs { ids, .. } => {
@@ -157,8 +157,8 @@ fn objects(output: &Output) -> Vec<serde_json::Value> {
 }
 
 #[test]
-fn cancel_gives_each_job_its_own_line_and_the_worst_exit() {
-    let node = node_of_three_fates();
+fn cancel_prints_one_line_per_job_and_exits_with_the_worst_code() {
+    let node = node_with_mixed_statuses();
     let [one, gone, other] = [ID, GONE, OTHER].map(|id| id.to_string());
     let output = node.raftq(&["cancel", &one, &gone, &other]);
     assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
@@ -178,7 +178,7 @@ fn cancel_gives_each_job_its_own_line_and_the_worst_exit() {
 }
 
 #[test]
-fn cancel_that_fails_as_a_whole_names_every_job() {
+fn unknown_cancel_outcome_names_every_job() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let [one, other] = [ID, OTHER].map(|id| id.to_string());
     let output = node.raftq(&["cancel", "--timeout", "3s", &one, &other]);
@@ -190,8 +190,8 @@ fn cancel_that_fails_as_a_whole_names_every_job() {
 }
 
 #[test]
-fn wait_gives_each_job_its_own_line_and_the_worst_exit() {
-    let node = node_of_three_fates();
+fn wait_prints_one_line_per_job_and_exits_with_the_worst_code() {
+    let node = node_with_mixed_statuses();
     let [one, gone, other] = [ID, GONE, OTHER].map(|id| id.to_string());
     let output = node.raftq(&["wait", &one, &gone]);
     assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
@@ -240,7 +240,7 @@ fn timeout_applies_without_a_leader() {
             let output = node.raftq(&[args, &["--timeout", "2s"]].concat());
             let took = begun.elapsed();
             // A stall can also use up the timeout before the node's only response arrives.
-            let has_lost_leader = node.asked().len() > 1;
+            let has_lost_leader = node.received().len() > 1;
             (took < limit + SLACK && (has_lost_leader || !had_leader)).then_some((output, took))
         });
         assert_eq!(output.status.code(), Some(exit), "{args:?}: {}", stderr(&output));
@@ -296,7 +296,7 @@ fn node_with_a_worker_for_mail() -> FakeNode {
 }
 
 #[test]
-fn payload_that_no_worker_serves_is_taken_with_a_warning() {
+fn payload_without_a_worker_is_accepted_with_a_warning() {
     let node = node_with_a_worker_for_mail();
     for queue in ["default", "lost"] {
         let output = node.raftq(&["submit", "--queue", queue, "--payload", "x"]);
@@ -307,7 +307,7 @@ fn payload_that_no_worker_serves_is_taken_with_a_warning() {
     let output = node.raftq(&["submit", "--queue", "mail", "--payload", "x"]);
     assert_eq!((output.status.code(), stderr(&output).as_str()), (Some(0), ""));
     node.raftq(&["submit", "--", "true"]);
-    let looks = node.asked().iter().filter(|one| matches!(one, Request::ListWorkers)).count();
+    let looks = node.received().iter().filter(|one| matches!(one, Request::ListWorkers)).count();
     assert_eq!(looks, 3, "a command costs no look at the workers");
     let batch =
         b"{\"payload\":\"a\",\"queue\":\"nobody\"}\n{\"payload\":\"b\",\"queue\":\"mail\"}\n\
@@ -319,7 +319,7 @@ fn payload_that_no_worker_serves_is_taken_with_a_warning() {
 }
 
 #[test]
-fn job_whose_tags_no_worker_has_is_taken_with_a_warning() {
+fn job_with_unserved_tags_is_accepted_with_a_warning() {
     let node = node_with_a_worker_for_mail();
     let output = node.raftq(&["submit", "--tag", "zone=a", "--", "true"]);
     assert_eq!((output.status.code(), stderr(&output).as_str()), (Some(0), ""));
@@ -335,7 +335,7 @@ fn job_whose_tags_no_worker_has_is_taken_with_a_warning() {
 }
 
 /// A job's first argument selects its status, and the second is its output.
-fn node_that_obeys() -> FakeNode {
+fn node_scripted_by_arguments() -> FakeNode {
     let jobs = std::sync::Mutex::new(std::collections::BTreeMap::<JobId, NewJob>::new());
     FakeNode::new(move |request| match request {
         Request::SubmitBatch(batch) => {
@@ -366,7 +366,7 @@ fn node_that_obeys() -> FakeNode {
 
 #[test]
 fn batch_and_wait_prints_outputs_in_order_and_names_the_jobs_that_failed() {
-    let node = node_that_obeys();
+    let node = node_scripted_by_arguments();
     let batch = format!(
         "{{\"command\":[\"ok\",\"one\"]}}\n\n{{\"command\":[\"fail\",\"two\"],\"id\":\"{ID}\"}}\n\
          {{\"command\":[\"ok\",\"three\"]}}\n"

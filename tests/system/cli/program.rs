@@ -63,7 +63,7 @@ fn help_goes_to_stdout_and_succeeds() {
 }
 
 #[test]
-fn version_is_the_second_word_and_is_followed_by_the_highest_level() {
+fn version_prints_the_release_and_highest_level() {
     let (version, level) = (env!("CARGO_PKG_VERSION"), raftq::types::Level::NEWEST);
     for flag in ["--version", "-V"] {
         let output = raftq(&[flag]);
@@ -73,7 +73,7 @@ fn version_is_the_second_word_and_is_followed_by_the_highest_level() {
 }
 
 #[test]
-fn help_lists_every_subcommand_once_under_a_task() {
+fn help_lists_every_subcommand_once_under_a_heading() {
     let help = stdout(&raftq(&["--help"]));
     let command = <raftq::cli::Cli as clap::CommandFactory>::command();
     for subcommand in command.get_subcommands() {
@@ -143,7 +143,7 @@ fn usage_errors_exit_with_2_and_a_hint() {
 }
 
 #[test]
-fn payload_over_the_limit_is_refused_before_anything_is_sent() {
+fn payload_over_the_limit_is_rejected_before_anything_is_sent() {
     let output = raftq_in(&["submit", "--payload", "-"], &vec![b'x'; (1 << 20) + 1]);
     assert_usage(&output, &["1 MiB"]);
 }
@@ -214,7 +214,7 @@ fn unreachable_cluster_exits_with_4_and_lists_nodes() {
 }
 
 #[test]
-fn node_that_never_answers_costs_the_time_limit_and_no_more() {
+fn unresponsive_node_fails_at_the_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = silent.local_addr().unwrap().to_string();
     let begun = Instant::now();
@@ -225,7 +225,7 @@ fn node_that_never_answers_costs_the_time_limit_and_no_more() {
 }
 
 #[test]
-fn cluster_dir_without_a_cluster_is_not_replaced_by_another() {
+fn missing_cluster_dir_does_not_fall_back_to_the_default() {
     let output = Command::new(raftq_binary())
         .args(["workers"])
         .env_remove("RAFTQ_ADDRS")
@@ -280,7 +280,7 @@ fn wrong_batch_format_is_identified() {
 }
 
 #[test]
-fn wrong_environment_is_named_as_such() {
+fn invalid_environment_variable_is_named_in_the_error() {
     let ask = |known: &[u8]| {
         Command::new(raftq_binary())
             .arg("workers")

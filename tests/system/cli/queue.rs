@@ -59,7 +59,7 @@ fn node() -> FakeNode {
 }
 
 #[test]
-fn queues_are_a_table_and_objects() {
+fn queues_print_as_a_table_and_json() {
     let output = node().raftq(&["queue", "list"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let text = stdout(&output);
@@ -83,7 +83,7 @@ fn queues_are_a_table_and_objects() {
 }
 
 #[test]
-fn changes_are_sent_as_they_were_written() {
+fn each_subcommand_sends_its_queue_change() {
     let rate = Rate { count: 5, per_ms: 1000 };
     let rule = Retain { count: Some(9), dead_age_ms: Some(60_000), ..Retain::default() };
     let keep = QueueChange::Retain(Some(rule));
@@ -115,7 +115,7 @@ fn changes_are_sent_as_they_were_written() {
         let mut expected = vec![Request::ChangeQueue { queue, change }];
         expected.extend((change == keep).then_some(Request::GetLimits));
         let previews = usize::from(change == keep);
-        assert_eq!(node.asked()[previews..], expected);
+        assert_eq!(node.received()[previews..], expected);
     }
     let object = json(&node().raftq(&["queue", "rate", "mail", "5/1s", "--json"]));
     assert_eq!(
@@ -133,7 +133,7 @@ fn empty_or_conflicting_rule_is_a_usage_error() {
         let node = node();
         let output = node.raftq(&[&["queue"], args].concat());
         assert_eq!(output.status.code(), Some(2), "{args:?}: {}", stderr(&output));
-        assert!(node.asked().is_empty());
+        assert!(node.received().is_empty());
     }
 }
 
@@ -175,17 +175,17 @@ fn node_that_drains(least: u64) -> FakeNode {
 }
 
 #[test]
-fn drain_waits_until_nothing_is_left() {
+fn drain_waits_until_the_queue_is_empty() {
     let node = node_that_drains(0);
     let output = node.raftq(&["queue", "drain", "q", "--wait"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     assert_eq!(stdout(&output), "q  draining  1 pending, 1 running\n");
     assert!(stderr(&output).contains("queue q: 2 pending, 0 running"), "{}", stderr(&output));
     assert!(stderr(&output).contains("queue q is empty"), "{}", stderr(&output));
-    let looks = node.asked().iter().filter(|it| matches!(it, Request::ListQueues(_))).count();
+    let looks = node.received().iter().filter(|it| matches!(it, Request::ListQueues(_))).count();
     assert_eq!(looks, 3);
     let watches_queue = |request: &Request| matches!(request, Request::Watch(it) if it.queue.is_some() && it.after.is_some());
-    assert!(node.asked().iter().any(watches_queue), "{:?}", node.asked());
+    assert!(node.received().iter().any(watches_queue), "{:?}", node.received());
     let output = node_that_drains(0).raftq(&["queue", "drain", "q"]);
     assert_eq!(stderr(&output), "", "nobody watches, and nobody asked to wait");
 }

@@ -17,7 +17,7 @@ use crate::support::repeat::repeat;
 /// flag `STUBBORN` a node ignores SIGTERM, and with `DIES` it exits immediately. `may-stop` fails
 /// for node `$NEEDED`. Nodes sleep by reading a FIFO, because a child process would be mistaken for
 /// a node.
-const STAND_IN: &str = r#"#!/bin/bash
+const STUB: &str = r#"#!/bin/bash
 case "$*" in
     node*DIES*) echo "the last word"; exit 1 ;;
     node*STUBBORN*) trap '' TERM ;;
@@ -39,21 +39,21 @@ esac
 "#;
 
 /// A working directory with a space in its path. Dropping it kills its nodes.
-struct Place {
+struct Workdir {
     dir: PathBuf,
     port: u16,
 }
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-impl Place {
+impl Workdir {
     fn new() -> Self {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("raftq script {} {number}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         fs::create_dir_all(&dir).unwrap();
         let program = dir.join("stand in");
-        write_executable(&program, STAND_IN);
+        write_executable(&program, STUB);
         let fifo = dir.join("stand in.fifo");
         assert!(Command::new("mkfifo").arg(fifo).status().unwrap().success());
         Self { dir, port: free_range(4) }
@@ -84,13 +84,13 @@ impl Place {
 
     fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
-        assert!(output.status.success(), "{args:?}: {}", said(&output));
+        assert!(output.status.success(), "{args:?}: {}", stderr(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
     fn refused(&self, args: &[&str]) -> (Option<i32>, String) {
         let output = self.run(args);
-        (output.status.code(), said(&output))
+        (output.status.code(), stderr(&output))
     }
 
     fn pid(&self, id: u32) -> String {
@@ -132,7 +132,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Workdir {
     fn drop(&mut self) {
         for pid in self.nodes() {
             Command::new("kill").args(["-9", &pid]).status().ok();
@@ -141,28 +141,28 @@ impl Drop for Place {
     }
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn lives(pid: &str) -> bool {
+fn is_alive(pid: &str) -> bool {
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     !words.is_empty()
 }
 
 #[test]
 fn start_runs_the_nodes_and_a_second_start_changes_nothing() {
-    let place = Place::new();
+    let place = Workdir::new();
     let output = place.run(&["3"]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr(&output));
     assert!(output.stdout.is_empty(), "what is said goes to stderr");
-    assert!(said(&output).contains("node 2 leads"), "{}", said(&output));
+    assert!(stderr(&output).contains("node 2 leads"), "{}", stderr(&output));
     let pids = [1, 2, 3].map(|id| place.pid(id));
     let again = place.run(&["3"]);
     assert!(
-        again.status.success() && said(&again).contains("were running already"),
+        again.status.success() && stderr(&again).contains("were running already"),
         "{}",
-        said(&again)
+        stderr(&again)
     );
     assert_eq!(pids, [1, 2, 3].map(|id| place.pid(id)));
     assert_eq!(place.states(), ["running"; 3]);
@@ -174,12 +174,12 @@ fn start_runs_the_nodes_and_a_second_start_changes_nothing() {
 }
 
 #[test]
-fn killed_node_is_dead_and_restart_brings_it_back() {
-    let place = Place::new();
+fn kill_stops_a_node_and_restart_starts_it() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     let pid = place.pid(2);
     place.ok(&["kill", "2"]);
-    assert!(!lives(&pid));
+    assert!(!is_alive(&pid));
     assert_eq!(place.states(), ["running", "dead", "running"]);
     let (code, text) = place.refused(&["kill", "2"]);
     assert_eq!(code, Some(1));
@@ -193,8 +193,8 @@ fn killed_node_is_dead_and_restart_brings_it_back() {
 }
 
 #[test]
-fn stop_ends_paused_and_stubborn_nodes_too() {
-    let place = Place::new();
+fn stop_also_ends_paused_and_unresponsive_nodes() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     place.ok(&["pause", "3"]);
     until("node 3 is paused", || {
@@ -205,7 +205,7 @@ fn stop_ends_paused_and_stubborn_nodes_too() {
     place.ok(&["pause", "3"]);
     let pids = [1, 2, 3].map(|id| place.pid(id));
     place.ok(&["stop"]);
-    assert!(!pids.iter().any(|pid| lives(pid)), "somebody is still there");
+    assert!(!pids.iter().any(|pid| is_alive(pid)), "somebody is still there");
     place.command(&["3"]).env("NODE_FLAGS", "STUBBORN").output().unwrap();
     let pids = [1, 2, 3].map(|id| place.pid(id));
     // The stub opens its FIFO after it has set its trap.
@@ -213,14 +213,14 @@ fn stop_ends_paused_and_stubborn_nodes_too() {
         pids.iter().all(|pid| fs::read_link(format!("/proc/{pid}/fd/8")).is_ok()).then_some(())
     });
     let stopped = place.command(&["stop"]).env("STOP_SECONDS", "1").output().unwrap();
-    assert!(said(&stopped).contains("SIGKILL"), "{}", said(&stopped));
-    assert!(!pids.iter().any(|pid| lives(pid)), "somebody is still there");
+    assert!(stderr(&stopped).contains("SIGKILL"), "{}", stderr(&stopped));
+    assert!(!pids.iter().any(|pid| is_alive(pid)), "somebody is still there");
     assert!(place.run(&["stop"]).status.success(), "nothing to stop is no mistake");
 }
 
 #[test]
 fn missing_and_stale_pid_files_are_tolerated() {
-    let place = Place::new();
+    let place = Workdir::new();
     place.ok(&["3"]);
     let mut stranger = Command::new("sleep").arg("600").spawn().unwrap();
     let file = |id: u32| place.state().join(format!("node{id}/pid"));
@@ -248,7 +248,7 @@ fn missing_and_stale_pid_files_are_tolerated() {
 
 #[test]
 fn clean_skips_a_locked_directory() {
-    let place = Place::new();
+    let place = Workdir::new();
     place.ok(&["3"]);
     place.ok(&["stop"]);
     let data = place.state().join("node2/data");
@@ -263,14 +263,14 @@ fn clean_skips_a_locked_directory() {
 }
 
 #[test]
-fn starts_at_the_same_moment_make_one_cluster() {
-    let place = Place::new();
+fn concurrent_starts_create_one_cluster() {
+    let place = Workdir::new();
     let starts = [(); 3].map(|()| {
         place.command(&["3"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
     });
     for start in starts {
         let output = start.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr(&output));
     }
     let mut nodes = place.nodes();
     let mut known = [1, 2, 3].map(|id| place.pid(id)).to_vec();
@@ -280,8 +280,8 @@ fn starts_at_the_same_moment_make_one_cluster() {
 }
 
 #[test]
-fn call_waits_for_another_and_gives_up_in_the_end() {
-    let place = Place::new();
+fn concurrent_call_waits_for_the_lock_with_a_timeout() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     let pids = place.nodes();
     let mark = File::open(place.state().join("raftq-cluster")).unwrap();
@@ -299,7 +299,7 @@ fn call_waits_for_another_and_gives_up_in_the_end() {
     for (verb, call) in calls {
         let output = call.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{verb:?}");
-        assert!(said(&output).contains("still at work"), "{}", said(&output));
+        assert!(stderr(&output).contains("still at work"), "{}", stderr(&output));
     }
     assert_eq!(place.states(), ["running"; 3], "who only looks need not wait");
     assert_eq!(place.nodes(), pids);
@@ -317,7 +317,7 @@ fn call_waits_for_another_and_gives_up_in_the_end() {
 fn busy_port_is_named_and_nothing_is_written() {
     // Another process may bind the port first.
     let (place, held) = repeat("occupy the port of node 2", 10, || {
-        let place = Place::new();
+        let place = Workdir::new();
         TcpListener::bind(("127.0.0.1", place.port + 1)).map(|held| (place, held))
     });
     let (code, text) = place.refused(&["3"]);
@@ -327,13 +327,13 @@ fn busy_port_is_named_and_nothing_is_written() {
     assert!(!place.state().exists(), "the advice would lead nowhere");
     let other = place.command(&["3"]).env("BASE_PORT", free_range(4).to_string()).output();
     let other = other.unwrap();
-    assert!(other.status.success(), "{}", said(&other));
+    assert!(other.status.success(), "{}", stderr(&other));
     drop(held);
 }
 
 #[test]
 fn nodes_inherit_no_descriptors() {
-    let place = Place::new();
+    let place = Workdir::new();
     let open = place.dir.join("open");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh");
     let command = place.command(&[]);
@@ -344,7 +344,7 @@ fn nodes_inherit_no_descriptors() {
     caller.current_dir(&place.dir);
     caller.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let output = caller.output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr(&output));
     let nodes = place.nodes();
     assert_eq!(nodes.len(), 3);
     for pid in nodes {
@@ -358,19 +358,24 @@ fn nodes_inherit_no_descriptors() {
 
 #[test]
 fn script_works_from_another_shell_or_symlink() {
-    let place = Place::new();
+    let place = Workdir::new();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh");
     symlink(script, place.dir.join("link")).unwrap();
     place.ok(&["3"]);
     let mut command = Command::new("sh");
     command.args(["link", "addrs"]).current_dir(&place.dir).env("CLUSTER_DIR", "my cluster");
     let output = command.output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), place.addrs(), "{}", said(&output));
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout).trim(),
+        place.addrs(),
+        "{}",
+        stderr(&output)
+    );
 }
 
 #[test]
-fn real_nodes_are_found_and_ended_without_a_pid_file() {
-    let place = Place::new();
+fn real_nodes_are_found_and_stopped_without_a_pid_file() {
+    let place = Workdir::new();
     let real = |args: &[&str]| {
         let mut command = place.command(args);
         command.env("RAFTQ", raftq_binary()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -379,7 +384,7 @@ fn real_nodes_are_found_and_ended_without_a_pid_file() {
     let starts = [(); 2].map(|()| real(&["3"]).spawn().unwrap());
     for start in starts {
         let output = start.wait_with_output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr(&output));
     }
     assert_eq!(place.nodes().len(), 3);
     for id in 1..=3 {
@@ -390,28 +395,28 @@ fn real_nodes_are_found_and_ended_without_a_pid_file() {
     assert!(signal("-STOP").success());
     fs::rename(place.state(), place.dir.join("moved")).unwrap();
     let moved = real(&["clean"]).env("CLUSTER_DIR", place.dir.join("moved")).output().unwrap();
-    assert_eq!(moved.status.code(), Some(1), "{}", said(&moved));
-    assert!(said(&moved).contains("lslocks"), "{}", said(&moved));
+    assert_eq!(moved.status.code(), Some(1), "{}", stderr(&moved));
+    assert!(stderr(&moved).contains("lslocks"), "{}", stderr(&moved));
     fs::rename(place.dir.join("moved"), place.state()).unwrap();
     assert!(signal("-CONT").success());
     assert_eq!(real(&["clean"]).output().unwrap().status.code(), Some(1));
     let stopped = real(&["stop"]).output().unwrap();
-    assert!(said(&stopped).contains("stopped: 1 2 3"), "{}", said(&stopped));
+    assert!(stderr(&stopped).contains("stopped: 1 2 3"), "{}", stderr(&stopped));
     assert!(place.nodes().is_empty(), "somebody is still there");
     assert!(real(&["clean"]).output().unwrap().status.success());
 }
 
 #[test]
 fn failed_start_shows_the_log_tail() {
-    let place = Place::new();
+    let place = Workdir::new();
     let output = place.command(&["3"]).env("NODE_FLAGS", "DIES").output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("the last word"), "{}", said(&output));
+    assert!(stderr(&output).contains("the last word"), "{}", stderr(&output));
 }
 
 /// During exec, a process has no command line that identifies it.
 #[test]
-fn node_that_cannot_be_known_for_a_moment_has_not_ended() {
+fn slowly_starting_node_is_not_reported_as_dead() {
     const SETSID: &str = r#"#!/usr/bin/env bash
 hold=$(mktemp "$HOLDS/XXXXXX")
 echo >>"$HOLDS.ran"
@@ -419,24 +424,24 @@ printf '%s\0' "$@" >"$hold"
 sleep 0.3
 exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; rm "$0"; exec "${words[@]}"' "$hold"
 "#;
-    let place = Place::new();
+    let place = Workdir::new();
     let holds = place.dir.join("holds");
     fs::create_dir(&holds).unwrap();
     write_executable(&place.dir.join("setsid"), SETSID);
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{path}", place.dir.display());
     let started = place.command(&["3"]).env("PATH", path).env("HOLDS", &holds).output().unwrap();
-    assert!(started.status.success(), "{}", said(&started));
+    assert!(started.status.success(), "{}", stderr(&started));
     let ran = fs::read_to_string(holds.with_extension("ran")).unwrap();
     assert_eq!(ran.lines().count(), 3, "the stub started every node");
     assert_eq!(place.states(), ["running"; 3]);
 }
 
 #[test]
-fn flags_of_the_start_hold_for_a_restart() {
-    let place = Place::new();
+fn restart_keeps_the_original_flags() {
+    let place = Workdir::new();
     let started = place.command(&["3"]).env("NODE_FLAGS", "--slots 7").output().unwrap();
-    assert!(started.status.success(), "{}", said(&started));
+    assert!(started.status.success(), "{}", stderr(&started));
     place.ok(&["kill", "1"]);
     place.ok(&["restart", "1"]);
     let words = fs::read_to_string(format!("/proc/{}/cmdline", place.pid(1))).unwrap();
@@ -444,8 +449,8 @@ fn flags_of_the_start_hold_for_a_restart() {
 }
 
 #[test]
-fn clean_deletes_only_a_stopped_cluster_of_its_own() {
-    let place = Place::new();
+fn clean_deletes_only_its_own_stopped_cluster() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     let (code, text) = place.refused(&["clean"]);
     assert_eq!(code, Some(1));
@@ -463,8 +468,8 @@ fn clean_deletes_only_a_stopped_cluster_of_its_own() {
 }
 
 #[test]
-fn cluster_keeps_its_size_and_its_ports() {
-    let place = Place::new();
+fn size_and_ports_of_an_existing_cluster_cannot_change() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     let (code, text) = place.refused(&["5"]);
     assert_eq!(code, Some(2));
@@ -473,18 +478,18 @@ fn cluster_keeps_its_size_and_its_ports() {
     assert!(place.refused(&["2"]).1.contains("cluster.sh remove 3"));
     let moved = place.command(&["3"]).env("BASE_PORT", "9").output().unwrap();
     assert_eq!(moved.status.code(), Some(2));
-    assert!(said(&moved).contains("CLUSTER_DIR"), "{}", said(&moved));
+    assert!(stderr(&moved).contains("CLUSTER_DIR"), "{}", stderr(&moved));
 }
 
 #[test]
 fn invalid_arguments_are_rejected_with_a_hint() {
-    let place = Place::new();
+    let place = Workdir::new();
     assert_eq!(place.refused(&["frobnicate"]).0, Some(2));
     for wrong in [&["8"][..], &["0"], &["100000"], &["3x"], &[""], &["3", "4"], &["stop", "3"]] {
         assert_eq!(place.refused(wrong).0, Some(2), "{wrong:?}");
     }
     let no_program = place.command(&["3"]).env("RAFTQ", "/nowhere").output().unwrap();
-    assert_eq!(no_program.status.code(), Some(2), "{}", said(&no_program));
+    assert_eq!(no_program.status.code(), Some(2), "{}", stderr(&no_program));
     assert!(!place.state().exists(), "nothing is written before all is well");
     assert_eq!(place.refused(&["leader"]).0, Some(4), "no cluster has no leader");
     let (code, text) = place.refused(&["kill", "1"]);
@@ -500,8 +505,8 @@ fn invalid_arguments_are_rejected_with_a_hint() {
 }
 
 #[test]
-fn node_restarted_from_elsewhere_has_the_first_directory_and_path_for_commands() {
-    let place = Place::new();
+fn restart_keeps_the_original_command_directory_and_path() {
+    let place = Workdir::new();
     place.ok(&["1"]);
     let path = std::env::var("PATH").unwrap();
     let mut restart = place.command(&["restart", "1"]);
@@ -522,27 +527,28 @@ fn node_restarted_from_elsewhere_has_the_first_directory_and_path_for_commands()
 }
 
 #[test]
-fn upgrade_builds_first_asks_before_each_stop_and_takes_the_leader_last() {
-    let place = Place::new();
+fn upgrade_builds_first_checks_each_stop_and_restarts_the_leader_last() {
+    let place = Workdir::new();
     place.ok(&["3"]);
     let pids = [1, 2, 3].map(|id| place.pid(id));
     symlink("/bin/false", place.dir.join("cargo")).unwrap();
     let path = format!("{}:{}", place.dir.display(), std::env::var("PATH").unwrap());
-    let text =
-        said(&place.command(&["upgrade"]).env_remove("RAFTQ").env("PATH", path).output().unwrap());
+    let text = stderr(
+        &place.command(&["upgrade"]).env_remove("RAFTQ").env("PATH", path).output().unwrap(),
+    );
     assert!(text.contains("building the program") && text.contains("the build failed"), "{text}");
-    assert!(pids.iter().all(|pid| lives(pid)));
+    assert!(pids.iter().all(|pid| is_alive(pid)));
 
     let needed = place.command(&["upgrade"]).env("NEEDED", "3").output().unwrap();
-    assert_eq!(needed.status.code(), Some(5), "{}", said(&needed));
-    assert_eq!(pids.map(|pid| lives(&pid)), [false, true, true]);
+    assert_eq!(needed.status.code(), Some(5), "{}", stderr(&needed));
+    assert_eq!(pids.map(|pid| is_alive(&pid)), [false, true, true]);
 
-    let text = said(&place.command(&["3"]).env("NODE_FLAGS", "--slots 7").output().unwrap());
+    let text = stderr(&place.command(&["3"]).env("NODE_FLAGS", "--slots 7").output().unwrap());
     assert!(text.contains("run without them: 1 2 3") && text.contains("upgrade"), "{text}");
     for (old, new) in [("stand in", "newer"), ("stand in.fifo", "newer.fifo")] {
         symlink(old, place.dir.join(new)).unwrap();
     }
-    let text = said(&place.command(&["upgrade"]).env("RAFTQ", "newer").output().unwrap());
+    let text = stderr(&place.command(&["upgrade"]).env("RAFTQ", "newer").output().unwrap());
     let order: Vec<_> =
         text.lines().filter_map(|line| line.strip_prefix("restarting node ")).collect();
     assert_eq!(order, ["1", "3", "2"], "{text}");
@@ -554,11 +560,11 @@ fn upgrade_builds_first_asks_before_each_stop_and_takes_the_leader_last() {
 }
 
 #[test]
-fn real_nodes_are_replaced_added_and_removed_and_start_again_with_a_gap() {
-    let place = Place::new();
+fn cluster_restarts_after_nodes_are_replaced_added_and_removed() {
+    let place = Workdir::new();
     let real = |args: &[&str]| {
         let output = place.command(args).env("RAFTQ", raftq_binary()).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {}", said(&output));
+        assert!(output.status.success(), "{args:?}: {}", stderr(&output));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };
     real(&["3"]);

@@ -90,7 +90,7 @@ fn one_request_returns_usage_and_steps_at_any_consistency() {
     // The built-in worker's heartbeats would be counted too.
     cluster.kill(1);
     cluster.spawn_with(1, &["--slots", "0"]);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let now = applied(&cluster, &id);
     for flags in [&[][..], &["--stale"], &["--at-index", now.as_str()]] {
         let count = repeat("show a job without a ping", 10, || {
@@ -108,7 +108,7 @@ fn one_request_returns_usage_and_steps_at_any_consistency() {
 }
 
 #[test]
-fn older_node_is_asked_for_each_part() {
+fn show_fetches_each_part_separately_from_an_older_node() {
     let cluster = Cluster::start("show on an older node", 1, &[]);
     // The library, through which the old node reads, omits the length of a longer lease.
     let id = start(&cluster, "3s");
@@ -116,7 +116,7 @@ fn older_node_is_asked_for_each_part() {
         let node = old_node(&cluster, |_| false);
         let output = node.raftq(&["show", &id, "--json"]);
         assert_eq!((json(&output), stderr(&output)), (cluster.json(&["show", &id]), String::new()));
-        assert_eq!(node.asked().iter().map(Request::name).collect::<Vec<_>>(), parts);
+        assert_eq!(node.received().iter().map(Request::name).collect::<Vec<_>>(), parts);
     };
     assert_same(&["GET_JOB", "WHY_JOB", "GET_USAGE", "READ_CHECKPOINTS"]);
     finish(&cluster, &id);
@@ -149,7 +149,7 @@ fn plain_get_downloads_no_checkpoints() {
     let node = old_node(&cluster, |_| false);
     assert!(node.raftq(&["get", &id]).status.success());
     assert_eq!(
-        node.asked().iter().map(Request::name).collect::<Vec<_>>(),
+        node.received().iter().map(Request::name).collect::<Vec<_>>(),
         ["GET_JOB", "GET_USAGE"]
     );
 }

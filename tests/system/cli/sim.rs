@@ -15,7 +15,7 @@ fn sim(binary: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn the_program_ends_with_seed_and_hash() {
+fn output_ends_with_the_seed_and_a_deterministic_hash() {
     let arguments = ["--seed", "1", "--nodes", "3", "--minutes", "1"];
     let (code, first, told) = program(&arguments);
     assert_eq!(code, Some(0), "{told}");
@@ -28,7 +28,7 @@ fn the_program_ends_with_seed_and_hash() {
 }
 
 #[test]
-fn a_state_file_goes_on_with_the_next_seed() {
+fn state_file_resumes_at_the_next_seed() {
     let path = std::env::temp_dir().join(format!("raftq-sim-{}.json", std::process::id()));
     let state = path.to_str().unwrap();
     for seed in [5, 6] {

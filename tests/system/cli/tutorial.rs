@@ -83,7 +83,7 @@ impl Drop for Shell {
 }
 
 /// Matches a line against the pattern `said`.
-fn fits(said: &str, line: &str) -> bool {
+fn line_matches(said: &str, line: &str) -> bool {
     let mut rest = line;
     let parts: Vec<&str> = said.split("...").collect();
     for (at, part) in parts.iter().enumerate() {
@@ -96,13 +96,15 @@ fn fits(said: &str, line: &str) -> bool {
     rest.is_empty() || said.ends_with("...")
 }
 
-fn all_fit(said: &[String], lines: &[&str]) -> bool {
+fn lines_match(said: &[String], lines: &[&str]) -> bool {
     match (said.split_first(), lines.split_first()) {
         (None, None) => true,
         (Some((first, more)), _) if first == "..." => {
-            all_fit(more, lines) || !lines.is_empty() && all_fit(said, &lines[1..])
+            lines_match(more, lines) || !lines.is_empty() && lines_match(said, &lines[1..])
         }
-        (Some((first, more)), Some((line, rest))) => fits(first, line) && all_fit(more, rest),
+        (Some((first, more)), Some((line, rest))) => {
+            line_matches(first, line) && lines_match(more, rest)
+        }
         (Some(_), None) | (None, Some(_)) => false,
     }
 }
@@ -122,7 +124,7 @@ fn tutorial_matches_actual_output() {
         let lines: Vec<&str> = printed.lines().map(str::trim_end).collect();
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            output.status.success() && all_fit(prints, &lines),
+            output.status.success() && lines_match(prints, &lines),
             "$ {command}\nthe tutorial says:\n{}\nit prints:\n{printed}\nand says:\n{stderr}",
             prints.join("\n")
         );
@@ -132,10 +134,10 @@ fn tutorial_matches_actual_output() {
 #[test]
 fn mismatches_are_detected() {
     let said = |lines: &[&str]| lines.iter().map(ToString::to_string).collect::<Vec<_>>();
-    assert!(all_fit(&said(&["a ... b", "...", "z"]), &["a 7 b", "x", "y", "z"]));
-    assert!(all_fit(&said(&["...", "z"]), &["z"]));
-    assert!(!all_fit(&said(&["a ... b"]), &["a 7 c"]));
-    assert!(!all_fit(&said(&["a"]), &["a", "b"]));
-    assert!(!all_fit(&said(&["a", "b"]), &["a"]));
-    assert!(!all_fit(&said(&["b ..."]), &["a b 7"]));
+    assert!(lines_match(&said(&["a ... b", "...", "z"]), &["a 7 b", "x", "y", "z"]));
+    assert!(lines_match(&said(&["...", "z"]), &["z"]));
+    assert!(!lines_match(&said(&["a ... b"]), &["a 7 c"]));
+    assert!(!lines_match(&said(&["a"]), &["a", "b"]));
+    assert!(!lines_match(&said(&["a", "b"]), &["a"]));
+    assert!(!lines_match(&said(&["b ..."]), &["a b 7"]));
 }

@@ -11,7 +11,7 @@ use raftq::types::{JobId, Millis};
 use raftq::wire::message::{Refusal, Reply, Request};
 
 use crate::cli::fake_node::{FakeNode, ID, job, stderr, stdout, submitted};
-use crate::support::harness::PATIENCE;
+use crate::support::harness::WAIT_TIMEOUT;
 
 /// More ids than fit in two requests.
 const JOBS: usize = 2500;
@@ -26,7 +26,7 @@ fn completed(id: JobId) -> JobView {
 
 /// Purges each result once it has sent it, and has room for `room` results in a response. The
 /// first `slow` jobs run until the results of all others have been collected.
-fn forgetful_node(slow: usize, room: usize) -> FakeNode {
+fn node_that_purges_results(slow: usize, room: usize) -> FakeNode {
     let slow: BTreeSet<JobId> = ids().into_iter().take(slow).collect();
     let sent = Mutex::new(BTreeSet::new());
     FakeNode::new(move |request| match request {
@@ -55,10 +55,10 @@ fn lines(line: impl Fn(JobId) -> String) -> String {
 const CASES: [(usize, usize); 3] = [(1, usize::MAX), (1100, usize::MAX), (300, 200)];
 
 #[test]
-fn wait_keeps_results_and_collects_later_jobs_first() {
+fn wait_keeps_purged_results_and_fetches_finished_jobs_first() {
     for (slow, room) in CASES {
         let input = lines(|id| id.to_string());
-        let node = forgetful_node(slow, room);
+        let node = node_that_purges_results(slow, room);
         let output = node.raftq_in(&["wait", "--timeout", "30s", "-"], input.as_bytes());
         assert_eq!(output.status.code(), Some(0), "{slow}: {}", stderr(&output));
         assert_eq!(stdout(&output), lines(|id| format!("{id}  completed  exit code 0")));
@@ -66,19 +66,19 @@ fn wait_keeps_results_and_collects_later_jobs_first() {
 }
 
 #[test]
-fn library_keeps_results_and_collects_later_jobs_first() {
+fn library_keeps_purged_results_and_fetches_finished_jobs_first() {
     for (slow, room) in CASES {
-        let node = forgetful_node(slow, room);
+        let node = node_that_purges_results(slow, room);
         let client = Client::builder().seeds([node.addr.clone()]).build().unwrap();
-        let jobs = client.wait(&ids(), Some(PATIENCE)).unwrap();
+        let jobs = client.wait(&ids(), Some(WAIT_TIMEOUT)).unwrap();
         let outputs: Vec<Bytes> = jobs.into_iter().map(|job| job.unwrap().output).collect();
         assert_eq!(outputs.concat(), lines(|id| id.to_string()).as_bytes(), "{slow}");
     }
 }
 
 #[test]
-fn library_returns_every_job_when_the_limit_is_zero() {
-    let node = forgetful_node(300, 200);
+fn library_returns_every_job_when_the_timeout_is_zero() {
+    let node = node_that_purges_results(300, 200);
     let client = Client::builder().seeds([node.addr.clone()]).build().unwrap();
     let jobs = client.wait(&ids(), Some(std::time::Duration::ZERO)).unwrap();
     assert_eq!(jobs.into_iter().map(|job| job.unwrap().id).collect::<Vec<_>>(), ids());
@@ -88,13 +88,13 @@ fn library_returns_every_job_when_the_limit_is_zero() {
 fn submit_prints_every_output_in_order() {
     let batch = lines(|id| format!(r#"{{"command":["true"],"id":"{id}"}}"#));
     let args = ["submit", "--timeout", "30s", "--wait", "--batch", "-"];
-    let output = forgetful_node(1100, usize::MAX).raftq_in(&args, batch.as_bytes());
+    let output = node_that_purges_results(1100, usize::MAX).raftq_in(&args, batch.as_bytes());
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     assert_eq!(stdout(&output), lines(|id| id.to_string()));
 }
 
 #[test]
-fn wait_for_one_job_is_one_look_and_one_long_poll() {
+fn wait_for_one_job_sends_one_check_and_one_long_poll() {
     let polls = AtomicUsize::new(0);
     let node = FakeNode::new(move |_request| {
         let is_first = polls.fetch_add(1, Ordering::Relaxed) == 0;
@@ -103,5 +103,5 @@ fn wait_for_one_job_is_one_look_and_one_long_poll() {
     });
     assert!(node.raftq(&["wait", "--timeout", "1m", &ID.to_string()]).status.success());
     let poll = |wait_ms| Request::WaitJobs { ids: vec![ID], wait_ms };
-    assert_eq!(node.asked(), [poll(0), poll(6000)]);
+    assert_eq!(node.received(), [poll(0), poll(6000)]);
 }

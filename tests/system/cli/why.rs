@@ -126,7 +126,7 @@ fn reads_send_consistency_and_report_their_source() {
     for verb in verbs {
         let plain = node.raftq(verb);
         assert_eq!((plain.status.code(), stderr(&plain)), (Some(0), String::new()), "{verb:?}");
-        assert!(!matches!(node.asked().last(), Some(Request::ReadAt { .. })), "{verb:?}");
+        assert!(!matches!(node.received().last(), Some(Request::ReadAt { .. })), "{verb:?}");
         for (option, wanted) in [
             (&["--stale"][..], Consistency::Stale),
             (&["--min-index", "70"], Consistency::MinIndex(Index(70))),
@@ -141,7 +141,7 @@ fn reads_send_consistency_and_report_their_source() {
                 assert_eq!(same != stdout(&plain), verb.contains(&"show"), "{same}");
             }
             assert_eq!(stdout(&output), same, "the same, however it is read");
-            let asked = node.asked().pop();
+            let asked = node.received().pop();
             let Some(Request::ReadAt { consistency, .. }) = asked else { panic!("{asked:?}") };
             assert_eq!(consistency, wanted);
             let index = if verb.contains(&"why") { 130 } else { 77 };
@@ -163,7 +163,7 @@ fn reads_send_consistency_and_report_their_source() {
 
 /// Nodes retain different amounts of history.
 #[test]
-fn past_is_read_from_whichever_node_still_knows_it() {
+fn historical_read_tries_nodes_until_one_has_the_history() {
     let forgetful = || {
         FakeNode::new(|_| {
             Some(Reply::Refused(Refusal::new(Code::FailedPrecondition, "entry 69 is too long ago")))
@@ -188,7 +188,7 @@ fn past_is_read_from_whichever_node_still_knows_it() {
 }
 
 #[test]
-fn why_of_the_past_counts_from_then() {
+fn historical_why_measures_durations_from_that_entry() {
     let paused = Explanation {
         now_ms: Millis(100_000),
         reasons: vec![Reason::Paused { since_ms: Millis(90_000) }],
@@ -206,7 +206,7 @@ fn why_of_the_past_counts_from_then() {
 }
 
 #[test]
-fn list_asks_for_its_filters_and_goes_on_over_pages_without_a_job() {
+fn list_sends_its_filters_and_continues_past_empty_pages() {
     let node = FakeNode::new(|request| match request {
         Request::ListJobs(filter) => {
             let after = filter.after.map_or(0, |id| id.0[0]);
@@ -223,7 +223,7 @@ fn list_asks_for_its_filters_and_goes_on_over_pages_without_a_job() {
     let output = node.raftq(&args);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     assert_eq!(stdout(&output).lines().count(), 1 + 7, "{}", stdout(&output));
-    let asked = node.asked();
+    let asked = node.received();
     let Some(Request::ListJobs(filter)) = asked.first() else { panic!("{asked:?}") };
     let expected = Filter {
         limit: 100,
@@ -242,7 +242,7 @@ fn list_asks_for_its_filters_and_goes_on_over_pages_without_a_job() {
         "{}",
         stderr(&output)
     );
-    let since = node.asked().into_iter().rev().find_map(|request| match request {
+    let since = node.received().into_iter().rev().find_map(|request| match request {
         Request::ListJobs(filter) => filter.since_ms,
         _ => None,
     });
@@ -259,7 +259,7 @@ fn list_stops_when_the_cursor_does_not_advance() {
     });
     let output = node.raftq(&["list"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    assert_eq!(node.asked().len(), 2);
+    assert_eq!(node.received().len(), 2);
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn list_rejects_invalid_filters() {
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         assert!(stderr(&output).contains(why), "{args:?}: {}", stderr(&output));
     }
-    assert!(node.asked().is_empty());
+    assert!(node.received().is_empty());
 }
 
 #[test]

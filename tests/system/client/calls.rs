@@ -23,7 +23,8 @@ use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request,
 use crate::support::harness::until;
 use crate::support::repeat::repeat;
 use crate::support::scripted_node::{
-    CLUSTER, LONG, Line, Node, Seen, encoded, hint, nobody, silent, take,
+    CLUSTER, LONG, Node, Received, ScriptedConnection, accept_submits, closed_addr, encoded, hint,
+    silent_listener,
 };
 
 /// A timeout that the test waits out, long enough to send the request despite a stall.
@@ -33,7 +34,7 @@ fn client(seeds: &[&str]) -> Client {
     Client::builder().seeds(seeds.iter().copied()).dice(1).build().unwrap()
 }
 
-fn hasty(seeds: &[&str], request_timeout: Duration) -> Client {
+fn client_with_timeout(seeds: &[&str], request_timeout: Duration) -> Client {
     let builder = Client::builder().seeds(seeds.iter().copied()).dice(1);
     builder.request_timeout(request_timeout).build().unwrap()
 }
@@ -85,29 +86,29 @@ fn submit_quickly(seeds: &[&str]) {
 }
 
 #[test]
-fn first_seed_that_refuses_costs_nothing() {
-    let dead = nobody();
+fn unreachable_first_seed_causes_no_delay() {
+    let dead = closed_addr();
     let node = Node::bind();
     let addr = node.addr.clone();
-    node.serve(take);
+    node.serve(accept_submits);
     submit_quickly(&[&dead, &addr]);
 }
 
 #[test]
-fn first_seed_that_is_silent_costs_a_head_start() {
-    let (_listener, dead) = silent();
+fn unresponsive_first_seed_causes_only_a_short_delay() {
+    let (_listener, dead) = silent_listener();
     let node = Node::bind();
     let addr = node.addr.clone();
-    node.serve(take);
+    node.serve(accept_submits);
     submit_quickly(&[&dead.to_string(), &addr]);
 }
 
 #[test]
-fn name_whose_first_address_is_silent_is_reached_by_the_second() {
-    let (_listener, dead) = silent();
+fn unresponsive_first_address_falls_back_to_the_second() {
+    let (_listener, dead) = silent_listener();
     let node = Node::bind();
     let good: SocketAddr = node.addr.parse().unwrap();
-    node.serve(take);
+    node.serve(accept_submits);
     // Waiting for the first address to time out would exceed the test's deadline.
     let builder = Client::builder().connect_timeout(LONG * 2).request_timeout(LONG * 2);
     let builder = builder.seeds(["n1.example:7101"]).look_up(move |_| Ok(vec![dead, good]));
@@ -115,10 +116,10 @@ fn name_whose_first_address_is_silent_is_reached_by_the_second() {
 }
 
 #[test]
-fn name_that_is_looked_up_for_longer_than_a_connection_may_take_is_reached_in_the_end() {
+fn lookup_slower_than_the_connect_timeout_still_succeeds() {
     let node = Node::bind();
     let good: SocketAddr = node.addr.parse().unwrap();
-    node.serve(take);
+    node.serve(accept_submits);
     let connect_timeout = Duration::from_millis(50);
     let (begun, during_first) = (AtomicUsize::new(0), Arc::new(AtomicUsize::new(0)));
     let seen = Arc::clone(&during_first);
@@ -136,7 +137,7 @@ fn name_that_is_looked_up_for_longer_than_a_connection_may_take_is_reached_in_th
 }
 
 #[test]
-fn silent_name_server_holds_no_request_beyond_its_time() {
+fn hung_lookup_respects_the_request_timeout() {
     let (silence, answers) = std::sync::mpsc::channel::<()>();
     let answers = Mutex::new(answers);
     let builder = Client::builder().connect_timeout(Duration::from_millis(50));
@@ -154,10 +155,10 @@ fn silent_name_server_holds_no_request_beyond_its_time() {
 }
 
 #[test]
-fn follower_redirects_to_the_leader_which_is_asked_from_then_on() {
+fn redirect_to_the_leader_is_remembered() {
     let (leader, follower) = (Node::bind(), Node::bind());
     let (addr, seed) = (leader.addr.clone(), follower.addr.clone());
-    let at_leader = leader.serve(take);
+    let at_leader = leader.serve(accept_submits);
     let at_follower = follower.serve(move |line, corr, _| {
         line.reply(corr, Reply::Refused(Refusal::not_leader(hint(&addr, 3))));
     });
@@ -173,12 +174,12 @@ fn follower_redirects_to_the_leader_which_is_asked_from_then_on() {
 }
 
 #[test]
-fn leader_named_in_the_welcome_is_asked_straight_away() {
+fn leader_in_the_welcome_is_used_directly() {
     let (leader, mut follower) = (Node::bind(), Node::bind());
     follower.welcome.leader = Some(hint(&leader.addr, 3));
     let seed = follower.addr.clone();
-    let at_leader = leader.serve(take);
-    let at_follower = follower.serve(take);
+    let at_leader = leader.serve(accept_submits);
+    let at_follower = follower.serve(accept_submits);
     run(client(&[&seed]).submit(job())).unwrap();
     assert_eq!((at_follower.requests().len(), at_leader.requests().len()), (0, 1));
 }
@@ -194,7 +195,7 @@ fn hint_of_an_older_term_is_not_followed() {
     // The new leader steps down once, and then is the leader again.
     new.serve(move |line, corr, request| match asks.fetch_add(1, Ordering::SeqCst) {
         0 => line.reply(corr, Reply::Refused(Refusal::not_leader(hint(&back, 7)))),
-        _ => take(line, corr, request),
+        _ => accept_submits(line, corr, request),
     });
     let mut hints = vec![hint(&old_addr, 6), hint(&new_addr, 7)];
     middle.serve(move |line, corr, _| {
@@ -229,12 +230,12 @@ fn submit_whose_answer_is_lost_is_sent_again_with_the_same_id() {
 
 /// Returns a client that is connected to a leader. `script` gets the submits.
 fn connected(
-    mut script: impl FnMut(&Line, u32, Request) + Send + 'static,
+    mut script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
     request_timeout: Duration,
-) -> (Client, Seen) {
+) -> (Client, Received) {
     let mut node = Node::bind();
     node.welcome.leader = Some(hint(&node.addr, 1));
-    let client = hasty(&[&node.addr], request_timeout);
+    let client = client_with_timeout(&[&node.addr], request_timeout);
     let seen = node.serve(move |line, corr, request| match request {
         Request::ListWorkers => line.reply(corr, Reply::Workers(Vec::new())),
         _ => script(line, corr, request),
@@ -245,7 +246,7 @@ fn connected(
 
 #[test]
 fn failed_first_try_on_an_open_connection_is_retried() {
-    let failures: [fn(&Line, u32); 3] = [
+    let failures: [fn(&ScriptedConnection, u32); 3] = [
         |line, _| line.close(),
         |line, corr| line.reply(corr, Reply::Refused(Refusal::exhausted("full", 1))),
         |line, corr| {
@@ -255,9 +256,9 @@ fn failed_first_try_on_an_open_connection_is_retried() {
     ];
     for fail in failures {
         let mut fail = Some(fail);
-        let script = move |line: &Line, corr, request| match fail.take() {
+        let script = move |line: &ScriptedConnection, corr, request| match fail.take() {
             Some(fail) => fail(line, corr),
-            None => take(line, corr, request),
+            None => accept_submits(line, corr, request),
         };
         let (client, seen) = connected(script, LONG);
         assert_eq!(run(client.submit(job())).unwrap().id, JobId([7; 16]));
@@ -274,7 +275,7 @@ fn unanswered_first_try_on_an_open_connection_is_counted_and_unknown() {
 }
 
 #[test]
-fn full_node_is_asked_again_after_the_time_it_named() {
+fn full_node_is_retried_after_its_retry_delay() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let mut refusals = 2;
@@ -283,7 +284,7 @@ fn full_node_is_asked_again_after_the_time_it_named() {
             refusals -= 1;
             line.reply(corr, Reply::Refused(Refusal::exhausted("full", 150)));
         } else {
-            take(line, corr, request);
+            accept_submits(line, corr, request);
         }
     });
     let client = client(&[&addr]);
@@ -296,11 +297,11 @@ fn full_node_is_asked_again_after_the_time_it_named() {
 }
 
 #[test]
-fn deadline_after_a_request_was_sent_means_unknown() {
+fn timeout_after_sending_has_an_unknown_outcome() {
     let node = Node::bind();
     let addr = node.addr.clone();
     node.serve(|_, _, _| {});
-    let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
+    let error = run(client_with_timeout(&[&addr], SHORT).submit(job())).unwrap_err();
     assert!(matches!(&error, Error::Unknown(_)), "{error}");
     assert!(!error.is_definite() && error.is_retryable());
     assert_eq!(error.ids(), [JobId([7; 16])]);
@@ -309,19 +310,20 @@ fn deadline_after_a_request_was_sent_means_unknown() {
 }
 
 #[test]
-fn deadline_without_a_node_means_unreachable_and_definite() {
-    let dead = nobody();
-    let error = run(hasty(&[&dead], Duration::from_millis(300)).submit(job())).unwrap_err();
+fn timeout_without_a_connection_is_definite() {
+    let dead = closed_addr();
+    let error =
+        run(client_with_timeout(&[&dead], Duration::from_millis(300)).submit(job())).unwrap_err();
     assert!(matches!(&error, Error::Unreachable(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains(&dead), "{error}");
-    let (_listener, silent) = silent();
-    let client = hasty(&[&silent.to_string()], Duration::from_millis(300));
+    let (_listener, silent) = silent_listener();
+    let client = client_with_timeout(&[&silent.to_string()], Duration::from_millis(300));
     let error = run(client.submit(job())).unwrap_err();
     assert!(matches!(&error, Error::Unreachable(_)), "{error}");
 }
 
 #[test]
-fn deadline_among_nodes_without_a_leader_is_definite() {
+fn timeout_without_a_leader_is_definite() {
     let node = Node::bind();
     let addr = node.addr.clone();
     // The third delay exceeds the deadline. Otherwise a try could start just before the deadline,
@@ -332,28 +334,28 @@ fn deadline_among_nodes_without_a_leader_is_definite() {
         refusal.retry_after_ms = delays_ms.next();
         line.reply(corr, Reply::Refused(refusal));
     });
-    let error = run(hasty(&[&addr], LONG).submit(job())).unwrap_err();
+    let error = run(client_with_timeout(&[&addr], LONG).submit(job())).unwrap_err();
     assert!(matches!(&error, Error::NoLeader(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("an election is on"), "{error}");
     assert_eq!(seen.requests().len(), 3);
 }
 
 #[test]
-fn deadline_of_a_read_means_no_answer_and_definite() {
+fn read_timeout_is_definite() {
     let node = Node::bind();
     let addr = node.addr.clone();
     node.serve(|_, _, _| {});
-    let error = run(hasty(&[&addr], SHORT).get(JobId([7; 16]))).unwrap_err();
+    let error = run(client_with_timeout(&[&addr], SHORT).get(JobId([7; 16]))).unwrap_err();
     assert!(matches!(&error, Error::Timeout(_)) && error.is_definite(), "{error}");
 }
 
 #[test]
-fn requests_beyond_the_room_of_a_connection_wait_and_are_definite_if_never_sent() {
+fn requests_above_the_in_flight_limit_wait_and_fail_definitely() {
     let mut node = Node::bind();
     node.welcome.in_flight_max = 2;
     let addr = node.addr.clone();
     let seen = node.serve(|_, _, _| {});
-    let client = hasty(&[&addr], SHORT);
+    let client = client_with_timeout(&[&addr], SHORT);
     let errors = run(join_all((0..5).map(|_| client.submit(Job::payload("mail", "x")))));
     let unknown = errors.iter().filter(|error| matches!(error, Err(Error::Unknown(_)))).count();
     let definite = errors.iter().filter(|error| matches!(error, Err(Error::Timeout(_)))).count();
@@ -362,7 +364,7 @@ fn requests_beyond_the_room_of_a_connection_wait_and_are_definite_if_never_sent(
 }
 
 #[test]
-fn definite_refusal_reaches_the_caller_with_its_code() {
+fn definite_rejection_reaches_the_caller_with_its_code() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, _| {
@@ -375,7 +377,7 @@ fn definite_refusal_reaches_the_caller_with_its_code() {
 }
 
 #[test]
-fn late_answer_is_dropped_and_the_connection_goes_on() {
+fn late_response_is_dropped_and_the_connection_stays_open() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let mut held: Option<u32> = None;
@@ -403,20 +405,20 @@ fn late_answer_is_dropped_and_the_connection_goes_on() {
 }
 
 #[test]
-fn frame_of_a_later_version_that_may_be_skipped_is_no_answer() {
+fn unknown_ignorable_frame_is_skipped() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, request| {
         let later = Frame { kind: 0xee, flags: IGNORABLE, ..Reply::Pong.to_frame(corr) };
         line.write(&encoded(&later));
-        take(line, corr, request);
+        accept_submits(line, corr, request);
     });
     assert!(run(client(&[&addr]).submit(job())).unwrap().created);
     assert_eq!((seen.connections(), seen.requests().len()), (1, 1));
 }
 
 #[test]
-fn request_given_up_before_it_left_is_never_sent() {
+fn request_dropped_before_sending_is_never_sent() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let (go, gone) = std::sync::mpsc::channel::<()>();
@@ -426,7 +428,7 @@ fn request_given_up_before_it_left_is_never_sent() {
         if std::mem::take(&mut is_stuck) {
             gone.recv().unwrap();
         }
-        take(line, corr, request);
+        accept_submits(line, corr, request);
     });
     let client = client(&[&addr]);
     let given_up = JobId([9; 16]);
@@ -502,7 +504,7 @@ fn node_that_closes_midway_loses_no_submit() {
         match (line.number, count) {
             (0, 300) => line.close(),
             (0, 200..300) => {}
-            _ => take(line, corr, request),
+            _ => accept_submits(line, corr, request),
         }
     });
     let client = client(&[&addr]);
@@ -513,14 +515,14 @@ fn node_that_closes_midway_loses_no_submit() {
 }
 
 #[test]
-fn frozen_node_is_left_long_before_the_request_times_out() {
+fn frozen_node_is_abandoned_before_the_request_timeout() {
     let (frozen, well) = (Node::bind(), Node::bind());
     let seeds = [frozen.addr.clone(), well.addr.clone()];
     // The second node starts late, because the client prefers it if the first handshake is slow.
     let mut well = Some(well);
     let at_frozen = frozen.serve_pings(false, move |_, _, _| {
         if let Some(well) = well.take() {
-            well.serve(take);
+            well.serve(accept_submits);
         }
     });
     let client = client(&[&seeds[0], &seeds[1]]);
@@ -530,7 +532,7 @@ fn frozen_node_is_left_long_before_the_request_times_out() {
 }
 
 #[test]
-fn slow_node_that_answers_pings_is_not_left() {
+fn slow_node_is_kept_while_it_answers_pings() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, request| {
@@ -538,7 +540,7 @@ fn slow_node_that_answers_pings_is_not_left() {
         std::thread::spawn(move || {
             // Longer than the client waits for a silent node.
             std::thread::sleep(Duration::from_millis(2500));
-            take(&line, corr, request);
+            accept_submits(&line, corr, request);
         });
     });
     run(client(&[&addr]).submit(job())).unwrap();
@@ -546,17 +548,17 @@ fn slow_node_that_answers_pings_is_not_left() {
 }
 
 #[test]
-fn garbage_from_a_node_breaks_that_connection_alone() {
+fn garbage_from_a_node_closes_only_that_connection() {
     let (bad, good) = (Node::bind(), Node::bind());
     let seeds = [bad.addr.clone(), good.addr.clone()];
     bad.serve(|line, _, _| line.write(&[0xff; 64]));
-    good.serve(take);
+    good.serve(accept_submits);
     let client = client(&[&seeds[0], &seeds[1]]);
     assert!(run(client.submit(job())).unwrap().created);
 }
 
 #[test]
-fn other_protocol_is_recognized() {
+fn non_raftq_server_is_reported() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -568,7 +570,8 @@ fn other_protocol_is_recognized() {
     });
     // After a stall, the timeout may expire before the client has read the response.
     until("an error that says \"is not raftq\"", || {
-        let error = run(hasty(&[&addr], Duration::from_millis(200)).submit(job())).unwrap_err();
+        let error = run(client_with_timeout(&[&addr], Duration::from_millis(200)).submit(job()))
+            .unwrap_err();
         eprintln!("{error}");
         error.to_string().contains("is not raftq").then_some(())
     });
@@ -598,7 +601,7 @@ fn closed_client_fails_pending_and_new_calls() {
 }
 
 #[test]
-fn batch_is_split_and_each_job_has_its_result_in_its_place() {
+fn batch_is_split_and_results_keep_their_order() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let mut full_once = true;
@@ -641,7 +644,7 @@ fn batch_is_split_and_each_job_has_its_result_in_its_place() {
 }
 
 #[test]
-fn wait_polls_on_until_all_have_ended_and_survives_a_leader() {
+fn wait_polls_until_all_jobs_finish_across_a_failover() {
     let (first, second) = (Node::bind(), Node::bind());
     let seeds = [first.addr.clone(), second.addr.clone()];
     let (a, b) = (JobId([1; 16]), JobId([2; 16]));
@@ -677,7 +680,7 @@ fn wait_polls_on_until_all_have_ended_and_survives_a_leader() {
 }
 
 #[test]
-fn wait_with_a_limit_returns_what_there_is() {
+fn timed_out_wait_returns_the_current_status() {
     let node = Node::bind();
     let addr = node.addr.clone();
     node.serve(|line, corr, request| {
@@ -723,22 +726,22 @@ fn resent_transfer_succeeds_only_if_its_target_has_become_the_leader() {
             };
             line.reply(corr, reply);
         });
-        let result = run(hasty(&[&addr], LONG).transfer(Some(NodeId(2))));
+        let result = run(client_with_timeout(&[&addr], LONG).transfer(Some(NodeId(2))));
         assert_eq!(result.is_ok(), expected, "{result:?}");
     }
 }
 
-fn tells(view: ClusterStatus) -> impl FnMut(&Line, u32, Request) + Send {
+fn reply_with_status(view: ClusterStatus) -> impl FnMut(&ScriptedConnection, u32, Request) + Send {
     move |line, corr, _| line.reply(corr, Reply::ClusterStatus(Box::new(view.clone())))
 }
 
 #[test]
-fn cluster_status_without_a_leader_is_the_newest_view_marked_so() {
+fn cluster_status_without_a_leader_returns_the_newest_local_view() {
     let (one, two) = (Node::bind(), Node::bind());
-    let seeds = [one.addr.clone(), two.addr.clone(), nobody()];
-    one.serve(tells(status(false, 3)));
-    two.serve(tells(status(false, 5)));
-    let client = hasty(&[&seeds[0], &seeds[1], &seeds[2]], SHORT);
+    let seeds = [one.addr.clone(), two.addr.clone(), closed_addr()];
+    one.serve(reply_with_status(status(false, 3)));
+    two.serve(reply_with_status(status(false, 5)));
+    let client = client_with_timeout(&[&seeds[0], &seeds[1], &seeds[2]], SHORT);
     let status = run(client.cluster_status()).unwrap();
     assert!(!status.from_leader);
     assert_eq!(status.term, Term(5));
@@ -751,27 +754,27 @@ fn cluster_status_of_the_leader_is_preferred() {
     one.serve(move |line, corr, _| {
         line.reply(corr, Reply::Refused(Refusal::not_leader(hint(&leader, 5))));
     });
-    two.serve(tells(status(true, 5)));
+    two.serve(reply_with_status(status(true, 5)));
     assert!(run(client(&[&seed]).cluster_status()).unwrap().from_leader);
 }
 
 #[test]
-fn call_to_a_named_node_asks_that_one() {
+fn targeted_call_uses_only_its_node() {
     let (one, two) = (Node::bind(), Node::bind());
     let (seed, other) = (one.addr.clone(), two.addr.clone());
-    one.serve(take);
+    one.serve(accept_submits);
     let at_two = two.serve(|line, corr, _| line.reply(corr, Reply::Log(Vec::new())));
     let client = client(&[&seed]);
     run(client.submit(job())).unwrap();
     run(client.log_of(&other, Index(1), 10)).unwrap();
     assert_eq!(at_two.requests(), [Request::ListLog { from: Index(1), limit: 10 }]);
-    let options = CallOptions::timeout(Duration::from_millis(200)).node(nobody());
+    let options = CallOptions::timeout(Duration::from_millis(200)).node(closed_addr());
     let error = run(client.call(Request::Ping, options)).unwrap_err();
     assert!(matches!(error, Error::Unreachable(_)), "{error}");
 }
 
 #[test]
-fn blocking_client_needs_no_async_around_it() {
+fn blocking_client_needs_no_async_runtime() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let order = Arc::new(Mutex::new(Vec::new()));
@@ -789,7 +792,7 @@ fn blocking_client_needs_no_async_around_it() {
             Request::TransferLeadership { .. } => {
                 line.reply(corr, Reply::Transferred { to: NodeId(2) });
             }
-            other => take(line, corr, other),
+            other => accept_submits(line, corr, other),
         }
     });
     let client = blocking::Client::builder().seeds([addr]).name("test/1").build().unwrap();
@@ -820,8 +823,8 @@ fn rejection_by_every_node_fails_immediately() {
     let reject = Reject::new(Code::FailedPrecondition, "this is another cluster");
     (one.reject, two.reject) = (Some(reject.clone()), Some(reject));
     let seeds = [one.addr.clone(), two.addr.clone()];
-    one.serve(take);
-    two.serve(take);
+    one.serve(accept_submits);
+    two.serve(accept_submits);
     let quick = timeout(Duration::from_secs(5), async {
         client(&[&seeds[0], &seeds[1]]).submit(job()).await
     });
@@ -833,17 +836,17 @@ fn rejection_by_every_node_fails_immediately() {
 }
 
 #[test]
-fn node_that_rejects_is_passed_over_for_one_that_does_not() {
+fn rejecting_node_is_skipped_for_another() {
     let (mut one, two) = (Node::bind(), Node::bind());
     one.reject = Some(Reject::new(Code::FailedPrecondition, "this is another cluster"));
     let seeds = [one.addr.clone(), two.addr.clone()];
-    one.serve(take);
-    two.serve(take);
+    one.serve(accept_submits);
+    two.serve(accept_submits);
     assert!(run(client(&[&seeds[0], &seeds[1]]).submit(job())).unwrap().created);
 }
 
 #[test]
-fn node_of_another_cluster_is_asked_nothing() {
+fn node_of_another_cluster_gets_no_requests() {
     let (mut other, own) = (Node::bind(), Node::bind());
     other.welcome.cluster = ClusterId([0xee; 16]);
     let (elsewhere, seed) = (other.addr.clone(), own.addr.clone());
@@ -853,7 +856,7 @@ fn node_of_another_cluster_is_asked_nothing() {
         if std::mem::take(&mut is_first) {
             return line.reply(corr, Reply::Refused(Refusal::not_leader(hint(&elsewhere, 7))));
         }
-        take(line, corr, request);
+        accept_submits(line, corr, request);
     });
     assert!(run(client(&[&seed]).submit(job())).unwrap().created);
     assert_eq!((at_other.connections() > 0, at_other.requests().len()), (true, 0));

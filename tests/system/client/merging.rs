@@ -14,7 +14,7 @@ use raftq::client::job::Job;
 use raftq::types::{JobId, Level};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
 
-use crate::support::scripted_node::{LONG, Line, Node, Seen, take};
+use crate::support::scripted_node::{LONG, Node, Received, ScriptedConnection, accept_submits};
 
 /// Enough jobs of 1 MiB to fill the socket buffers.
 const LARGE_JOBS: usize = 24;
@@ -30,13 +30,16 @@ fn job(number: u16) -> Job {
 /// A node that does not read until it is released, so that later requests stay in the client.
 struct Stalled {
     client: Client,
-    seen: Seen,
+    seen: Received,
     release: mpsc::Sender<()>,
 }
 
 impl Stalled {
     /// `script` gets the requests for the queue `mail`.
-    fn start(level: Level, mut script: impl FnMut(&Line, u32, Request) + Send + 'static) -> Self {
+    fn start(
+        level: Level,
+        mut script: impl FnMut(&ScriptedConnection, u32, Request) + Send + 'static,
+    ) -> Self {
         let mut node = Node::bind();
         node.welcome.level = level;
         let builder = Client::builder().seeds([&node.addr]).request_timeout(LONG);
@@ -45,7 +48,7 @@ impl Stalled {
         let seen = node.serve(move |line, corr, request| match request {
             Request::SubmitJob(ref job) if job.queue.as_str() == "large" => {
                 released.take().inspect(|released| released.recv().unwrap());
-                take(line, corr, request);
+                accept_submits(line, corr, request);
             }
             Request::ListWorkers => line.reply(corr, Reply::Workers(Vec::new())),
             _ => script(line, corr, request),
@@ -87,7 +90,7 @@ fn ids(results: Vec<Result<Submitted, Error>>) -> Vec<JobId> {
 
 #[test]
 fn waiting_submits_share_a_request_and_keep_their_order() {
-    let node = Stalled::start(Level::NEWEST, take);
+    let node = Stalled::start(Level::NEWEST, accept_submits);
     let results = node.submit([job(1), job(2), job(3).group("a"), job(4), job(5), job(6)]);
     assert_eq!(ids(results), [1, 2, 3, 4, 5, 6].map(id));
     assert_eq!(node.sent(), [vec![id(1), id(2)], vec![id(3)], vec![id(4), id(5), id(6)]]);
@@ -95,7 +98,7 @@ fn waiting_submits_share_a_request_and_keep_their_order() {
 
 #[test]
 fn submits_with_equal_options_share_a_request() {
-    let node = Stalled::start(Level::NEWEST, take);
+    let node = Stalled::start(Level::NEWEST, accept_submits);
     let task = |number| job(number).task("send").retries(3);
     let results = node.submit([task(1), task(2), task(3).priority(9)]);
     assert_eq!(ids(results), [1, 2, 3].map(id));
@@ -104,7 +107,7 @@ fn submits_with_equal_options_share_a_request() {
 
 #[test]
 fn older_cluster_gets_a_request_per_submit() {
-    let node = Stalled::start(Level::MEMBERS, take);
+    let node = Stalled::start(Level::MEMBERS, accept_submits);
     assert_eq!(ids(node.submit([job(1), job(2)])), [id(1), id(2)]);
     assert_eq!(node.sent(), [[id(1)], [id(2)]]);
 }
@@ -113,7 +116,7 @@ fn older_cluster_gets_a_request_per_submit() {
 fn each_merged_submit_is_accepted_rejected_or_retried_separately() {
     let node = Stalled::start(Level::NEWEST, |line, corr, request| {
         if request.jobs().len() == 1 {
-            return take(line, corr, request);
+            return accept_submits(line, corr, request);
         }
         let results = vec![
             Ok(Submitted { id: id(1), created: false, index: None }),
@@ -131,13 +134,13 @@ fn each_merged_submit_is_accepted_rejected_or_retried_separately() {
 
 #[test]
 fn merged_submits_are_resent_after_a_lost_or_mismatched_response() {
-    let faults: [fn(&Line, u32); 2] =
+    let faults: [fn(&ScriptedConnection, u32); 2] =
         [|line, _| line.close(), |line, corr| line.reply(corr, Reply::SubmittedBatch(Vec::new()))];
     for fault in faults {
         let mut fault = Some(fault);
         let node = Stalled::start(Level::NEWEST, move |line, corr, request| match fault.take() {
             Some(fault) => fault(line, corr),
-            None => take(line, corr, request),
+            None => accept_submits(line, corr, request),
         });
         assert_eq!(ids(node.submit([job(1), job(2)])), [id(1), id(2)]);
         let sent = node.sent().concat();
@@ -148,7 +151,7 @@ fn merged_submits_are_resent_after_a_lost_or_mismatched_response() {
 
 #[test]
 fn submit_that_was_dropped_or_timed_out_is_omitted_from_its_batch() {
-    let node = Stalled::start(Level::NEWEST, take);
+    let node = Stalled::start(Level::NEWEST, accept_submits);
     let client = &node.client;
     let (late, others) = node.run(async {
         let request = Request::SubmitJob(job(3).into_new().unwrap());
@@ -171,14 +174,14 @@ fn submit_that_was_dropped_or_timed_out_is_omitted_from_its_batch() {
 }
 
 #[test]
-fn at_most_2048_submits_in_flight_travel_in_the_requests_of_others() {
+fn at_most_2048_in_flight_submits_are_merged() {
     const JOBS: u16 = 2200;
     let (mut held, mut count) = (Vec::new(), 0);
     let node = Stalled::start(Level::NEWEST, move |line, corr, request| {
         count += request.jobs().len();
         held.push((corr, request));
         if count >= usize::from(JOBS) {
-            held.drain(..).for_each(|(corr, request)| take(line, corr, request));
+            held.drain(..).for_each(|(corr, request)| accept_submits(line, corr, request));
         }
     });
     let expected: Vec<JobId> = (0..JOBS).map(id).collect();

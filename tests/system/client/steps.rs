@@ -12,11 +12,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::fan_in::start;
-use crate::support::harness::PATIENCE;
+use crate::support::harness::WAIT_TIMEOUT;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const POLLS_MAX: u128 = PATIENCE.as_millis() / POLL_INTERVAL.as_millis();
+const POLLS_MAX: u128 = WAIT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
 
 /// The effects of the handlers, and the signals of the test.
 #[derive(Clone, Default)]
@@ -75,7 +75,7 @@ async fn submit(client: &Client, job: Job) -> JobId {
 }
 
 async fn finished(client: &Client, id: JobId) -> JobView {
-    client.wait(&[id], Some(PATIENCE)).await.unwrap().remove(0).unwrap()
+    client.wait(&[id], Some(WAIT_TIMEOUT)).await.unwrap().remove(0).unwrap()
 }
 
 async fn saved(client: &Client, id: JobId) -> Vec<String> {
@@ -109,7 +109,7 @@ impl Running {
         let status = async || client.get(first).await.unwrap().status;
         until("a job is requeued", async || status().await == Status::Pending).await;
         meanwhile.await;
-        timeout(PATIENCE, self.1).await.unwrap().unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, self.1).await.unwrap().unwrap().unwrap();
     }
 }
 
@@ -185,7 +185,7 @@ async fn a_job_finishes_undisturbed_within_the_grace_period() {
     until("both jobs run", async || events.effects().len() == 2).await;
     stop.send(()).unwrap();
     events.add("!go");
-    timeout(PATIENCE, stopped).await.unwrap().unwrap().unwrap();
+    timeout(WAIT_TIMEOUT, stopped).await.unwrap().unwrap().unwrap();
     for id in ids {
         assert_eq!(client.get(id).await.unwrap().status, Status::Completed);
     }
@@ -313,7 +313,7 @@ async fn a_failed_attempt_waits_for_its_other_steps() {
 }
 
 #[tokio::test]
-async fn an_attempt_waits_only_kill_after_for_a_spawned_step() {
+async fn attempt_waits_at_most_kill_after_for_a_spawned_step() {
     let ((_cluster, client), events) = (start("rust-stuck-step"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let own_events = events.clone();
@@ -428,7 +428,7 @@ async fn a_panic_in_the_drop_of_an_abandoned_handler_spares_the_worker() {
 }
 
 #[tokio::test]
-async fn no_job_starts_after_a_shutdown_during_a_handler_that_blocks() {
+async fn no_job_starts_after_shutdown_while_a_handler_blocks() {
     let (_cluster, client) = start("rust-no-new-job");
     client.submit_batch(vec![job("").at_most_once(); 8]).await.unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
@@ -446,7 +446,7 @@ async fn no_job_starts_after_a_shutdown_during_a_handler_that_blocks() {
 }
 
 #[tokio::test]
-async fn a_delay_that_counts_is_limited_by_the_retries() {
+async fn counted_delay_is_limited_by_the_retries() {
     let ((_cluster, client), events) = (start("rust-counted-delay"), Events::default());
     let _running = Running::start(worker(&client, &events, |_, _, _| async {
         Err(Failure::retry_after(Duration::from_millis(1), "status 503").counts())

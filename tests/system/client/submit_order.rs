@@ -11,7 +11,7 @@ use raftq::wire::message::{Refusal, Reply, Request, Submitted};
 use raftq::{Client, Code, Error, Job, JobId, Status};
 
 use super::fan_in::start;
-use crate::support::scripted_node::{LONG, Node, Seen};
+use crate::support::scripted_node::{LONG, Node, Received};
 
 fn id(number: u16) -> JobId {
     JobId(u128::from(number).to_be_bytes())
@@ -24,7 +24,7 @@ fn job(number: u16) -> Job {
 /// A node that rejects each job in `refusals` once, and accepts all others.
 struct Fixture {
     client: Client,
-    seen: Seen,
+    seen: Received,
     accepted: Arc<Mutex<Vec<JobId>>>,
 }
 
@@ -71,7 +71,7 @@ fn full() -> Refusal {
 }
 
 #[test]
-fn a_retry_is_not_overtaken_and_the_others_share_requests() {
+fn retried_submit_is_not_overtaken_and_the_others_are_merged() {
     let keys: [fn(Job) -> Job; 2] =
         [|job| job.group("a"), |job| job.unique("a".parse().unwrap()).replace()];
     for key in keys {
@@ -84,7 +84,7 @@ fn a_retry_is_not_overtaken_and_the_others_share_requests() {
 }
 
 #[test]
-fn every_kind_of_submit_waits_but_other_keys_do_not() {
+fn submits_wait_only_for_earlier_ones_with_the_same_key() {
     let node = Fixture::start(vec![(0, Refusal::exhausted("full", 1500))]);
     let (client, key) = (&node.client, || "k".parse().unwrap());
     let (first, batch, atomic, fan_in, last, other) = block_on(async {
@@ -102,7 +102,7 @@ fn every_kind_of_submit_waits_but_other_keys_do_not() {
 }
 
 #[test]
-fn a_shared_request_resends_only_what_no_later_job_has_passed() {
+fn merged_request_resends_only_jobs_that_were_not_overtaken() {
     let refusals = [full(), full(), Refusal::already_exists("other"), full(), full()];
     let node = Fixture::start([0, 1, 3, 4, 5].into_iter().zip(refusals).collect());
     let results = node.submit((0..6).map(|number| job(number).group("a")));

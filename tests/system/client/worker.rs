@@ -21,11 +21,11 @@ use raftq::jobs::job::{Assignment, Body};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, Term};
 use raftq::wire::message::{Refusal, Reply, Request, Withdrawn};
 
-use crate::support::scripted_node::{self, LONG, Line, Node, hint};
+use crate::support::scripted_node::{self, LONG, Node, ScriptedConnection, hint};
 
 /// State shared by all fake nodes.
 #[derive(Default)]
-struct Known {
+struct SharedState {
     registrations: Vec<Registration>,
     heartbeats: usize,
     draining: bool,
@@ -37,7 +37,7 @@ struct Known {
     intake: Intake,
     withdrawn: Vec<Withdrawn>,
     /// Heartbeats get no response.
-    is_deaf: bool,
+    ignores_heartbeats: bool,
     /// The next heartbeat is rejected as superseded.
     supersedes: bool,
     /// Number of reports for which the node disconnects instead of responding.
@@ -46,18 +46,18 @@ struct Known {
 
 #[derive(Clone, Default)]
 struct World {
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<SharedState>>,
     changed: Arc<Condvar>,
 }
 
 impl World {
-    fn change<T>(&self, with: impl FnOnce(&mut Known) -> T) -> T {
+    fn change<T>(&self, with: impl FnOnce(&mut SharedState) -> T) -> T {
         let result = with(&mut self.known.lock().unwrap());
         self.changed.notify_all();
         result
     }
 
-    fn until(&self, what: &str, is: impl Fn(&Known) -> bool) {
+    fn until(&self, what: &str, is: impl Fn(&SharedState) -> bool) {
         let known = self.known.lock().unwrap();
         let (_known, late) =
             self.changed.wait_timeout_while(known, LONG, |known| !is(known)).unwrap();
@@ -86,12 +86,12 @@ impl World {
     }
 
     /// Serves `node` as the leader.
-    fn lead(&self, node: Node) -> scripted_node::Seen {
+    fn serve_as_leader(&self, node: Node) -> scripted_node::Received {
         let world = self.clone();
         node.serve(move |line, corr, request| world.answer(line, corr, request))
     }
 
-    fn answer(&self, line: &Line, corr: u32, request: Request) {
+    fn answer(&self, line: &ScriptedConnection, corr: u32, request: Request) {
         let reply = match request {
             Request::RegisterProcess(registration, _) => self.change(|known| {
                 // A busy worker repeats its registration, to ask for long leases.
@@ -141,7 +141,7 @@ impl World {
 
     fn reserve(&self, by: Incarnation, after: Fence, max: u32, wait_ms: u64) -> Vec<Assignment> {
         let is_his =
-            |known: &Known| known.registrations.last().is_some_and(|r| r.incarnation == by);
+            |known: &SharedState| known.registrations.last().is_some_and(|r| r.incarnation == by);
         let known = self.known.lock().unwrap();
         let wait = Duration::from_millis(wait_ms);
         let (known, _late) = self
@@ -173,14 +173,14 @@ impl World {
     }
 }
 
-fn heartbeat(known: &mut Known, incarnation: Incarnation, draining: bool) -> Option<Reply> {
+fn heartbeat(known: &mut SharedState, incarnation: Incarnation, draining: bool) -> Option<Reply> {
     known.heartbeats += 1;
     known.draining |= draining;
     let is_current = known.registrations.last().is_some_and(|r| r.incarnation == incarnation);
     if std::mem::take(&mut known.supersedes) || !is_current {
         return Some(Reply::Refused(Refusal::failed_precondition("this start is over")));
     }
-    (!known.is_deaf).then(|| Reply::HeartbeatAck {
+    (!known.ignores_heartbeats).then(|| Reply::HeartbeatAck {
         term: Term(1),
         intake: known.intake,
         withdrawn: std::mem::take(&mut known.withdrawn),
@@ -192,12 +192,12 @@ const QUICK: Timing =
     Timing { heartbeat: Duration::from_millis(100), lease: Duration::from_secs(3) };
 
 /// A worker running in the background.
-struct Runs {
+struct RunningWorker {
     stop: oneshot::Sender<()>,
     report: task::JoinHandle<Result<StopReport, Error>>,
 }
 
-impl Runs {
+impl RunningWorker {
     fn begin(worker: Worker) -> Self {
         let (stop, stopped) = oneshot::channel();
         let shutdown = async move {
@@ -243,7 +243,7 @@ fn worker_runs_its_handlers_and_reports_what_they_return() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
-    world.lead(node);
+    world.serve_as_leader(node);
     let worker = worker(&[&addr]).queue("mail", |context, payload: Bytes| async move {
         match context.fence().0 {
             1 => Ok(payload),
@@ -251,7 +251,7 @@ fn worker_runs_its_handlers_and_reports_what_they_return() {
             _ => panic!("boom"),
         }
     });
-    let runs = Runs::begin(worker);
+    let runs = RunningWorker::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign([1, 2, 3]);
     world.until("all reported", |known| known.updates.len() == 3);
@@ -270,7 +270,7 @@ fn worker_runs_its_handlers_and_reports_what_they_return() {
 }
 
 #[test]
-fn worker_goes_on_when_the_leader_changes_and_loses_no_report() {
+fn worker_loses_no_report_in_a_leader_change() {
     let world = World::default();
     let (first, second) = (Node::bind(), Node::bind());
     let seeds = [first.addr.clone(), second.addr.clone()];
@@ -303,7 +303,7 @@ fn worker_goes_on_when_the_leader_changes_and_loses_no_report() {
     });
     let worker = worker(&[&seeds[0], &seeds[1]])
         .queue("mail", |_, payload: Bytes| async move { Ok::<_, String>(payload) });
-    let runs = Runs::begin(worker);
+    let runs = RunningWorker::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign(1..=1000);
     // Each wait has its own deadline, because round trips are slow on a loaded host.
@@ -322,7 +322,7 @@ fn lease_expiry_stops_handlers_and_reregisters() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
-    world.lead(node);
+    world.serve_as_leader(node);
     let dropped = Arc::new(AtomicUsize::new(0));
     let begun = Arc::new(AtomicUsize::new(0));
     let (drops, begins) = (Arc::clone(&dropped), Arc::clone(&begun));
@@ -337,18 +337,18 @@ fn lease_expiry_stops_handlers_and_reregisters() {
             Ok::<_, String>("second")
         }
     });
-    let runs = Runs::begin(worker);
+    let runs = RunningWorker::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign([1, 2]);
     eventually("both run", || begun.load(Ordering::SeqCst) == 2);
-    world.change(|known| known.is_deaf = true);
+    world.change(|known| known.ignores_heartbeats = true);
     world.until("registered anew", |known| known.registrations.len() == 2);
     eventually("both dropped", || dropped.load(Ordering::SeqCst) == 2);
     world.change(|known| {
         assert_eq!(known.registrations[0].gave_up, None);
         assert_eq!(known.registrations[1].gave_up, Some(known.registrations[0].incarnation));
         assert_ne!(known.registrations[0].incarnation, known.registrations[1].incarnation);
-        known.is_deaf = false;
+        known.ignores_heartbeats = false;
     });
     world.assign([11]);
     world.until("the new start works", |known| known.updates.len() == 1);
@@ -361,7 +361,7 @@ fn lost_worker_drops_blocking_handler_results() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
-    world.lead(node);
+    world.serve_as_leader(node);
     let (saw, seen) = std::sync::mpsc::channel();
     let worker = worker(&[&addr]).timing(QUICK).queue_blocking("mail", move |context, payload| {
         if context.fence().0 == 1 {
@@ -373,7 +373,7 @@ fn lost_worker_drops_blocking_handler_results() {
         }
         Ok::<_, String>(payload)
     });
-    let runs = Runs::begin(worker);
+    let runs = RunningWorker::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign([1]);
     assert_eq!(seen.recv_timeout(LONG), Ok("begun"));
@@ -391,11 +391,11 @@ fn lost_worker_drops_blocking_handler_results() {
 }
 
 #[test]
-fn worker_asked_to_stop_gives_back_what_does_not_end_within_the_grace() {
+fn stopping_worker_releases_jobs_that_outlast_the_grace_period() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
-    world.lead(node);
+    world.serve_as_leader(node);
     let begun = Arc::new(AtomicUsize::new(0));
     let dropped = Arc::new(AtomicUsize::new(0));
     let (begins, drops) = (Arc::clone(&begun), Arc::clone(&dropped));
@@ -415,7 +415,7 @@ fn worker_asked_to_stop_gives_back_what_does_not_end_within_the_grace() {
             Ok::<_, String>("in time")
         }
     });
-    let runs = Runs::begin(worker);
+    let runs = RunningWorker::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign([1, 2]);
     eventually("both run", || begun.load(Ordering::SeqCst) == 2);
@@ -438,7 +438,7 @@ fn worker_that_is_dropped_drops_its_handlers() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
-    world.lead(node);
+    world.serve_as_leader(node);
     let dropped = Arc::new(AtomicUsize::new(0));
     let begun = Arc::new(AtomicBool::new(false));
     let (drops, begins) = (Arc::clone(&dropped), Arc::clone(&begun));
@@ -483,7 +483,7 @@ fn invalid_worker_is_rejected_before_registration() {
 async fn handlers_run_on_tokio_and_cannot_delay_heartbeats() {
     let (world, node) = (World::default(), Node::bind());
     let worker = worker(&[&node.addr]).timing(QUICK);
-    world.lead(node);
+    world.serve_as_leader(node);
     let handler_world = world.clone();
     let worker = worker.queue("mail", move |_, payload| {
         // This call needs tokio even before the handler's future exists.

@@ -3,17 +3,20 @@
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::http;
 
 #[test]
 fn an_idle_client_finds_the_nodes_that_moved_before_its_leader_died() {
     let mut cluster = Cluster::start("addresses", 3, &["--slots", "0"]);
     let leader = cluster.leader();
-    let client =
-        Client::builder().seeds([cluster.addr(leader)]).request_timeout(PATIENCE).build().unwrap();
+    let client = Client::builder()
+        .seeds([cluster.addr(leader)])
+        .request_timeout(WAIT_TIMEOUT)
+        .build()
+        .unwrap();
     client.submit(Job::payload("kept", "before")).unwrap();
-    cluster.lose_every_address(leader);
+    cluster.move_peers_and_kill(leader);
     client.submit(Job::payload("kept", "after")).unwrap();
     assert_eq!(cluster.ok(&["list", "--queue", "kept", "--json"]).lines().count(), 2);
 }

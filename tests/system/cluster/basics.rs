@@ -24,7 +24,7 @@ fn lines(path: &std::path::Path) -> Vec<String> {
 }
 
 /// Returns whether a process exists and is not a zombie.
-fn lives(pid: &str) -> bool {
+fn is_alive(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().and_then(|rest| rest.split_whitespace().next());
     state.is_some_and(|state| state != "Z")
@@ -54,7 +54,7 @@ fn a_command_prints_its_output_and_its_exit_code_is_kept() {
 }
 
 #[test]
-fn sixty_jobs_run_once_each_never_beyond_the_slots_and_spread_evenly() {
+fn sixty_jobs_run_once_and_spread_evenly_within_the_slots() {
     repeat("spread sixty jobs evenly", 3, spread_sixty_jobs);
 }
 
@@ -91,7 +91,7 @@ fn spread_sixty_jobs() -> Result<(), String> {
         if jobs.lines().count() == 60 {
             break jobs;
         }
-        assert!(start.elapsed() < harness::PATIENCE, "the jobs do not end: {jobs}");
+        assert!(start.elapsed() < harness::WAIT_TIMEOUT, "the jobs do not end: {jobs}");
     };
     assert!(worst <= 4, "a worker had {worst} jobs at once");
     assert!(worst >= 2, "slots were used: {worst}");
@@ -111,7 +111,7 @@ fn spread_sixty_jobs() -> Result<(), String> {
 }
 
 #[test]
-fn killing_the_leader_again_and_again_loses_nothing_acknowledged() {
+fn repeated_leader_kills_lose_no_acknowledged_job() {
     let mut cluster = Cluster::start("leader kill", 3, &[]);
     let mut acknowledged = Vec::new();
     for round in 0..4 {
@@ -124,7 +124,7 @@ fn killing_the_leader_again_and_again_loses_nothing_acknowledged() {
             acknowledged.push(cluster.ok(&["submit", "--", "true"]).trim().to_string());
         }
         cluster.spawn(leader);
-        cluster.wait_whole();
+        cluster.wait_connected();
         let (next, old) = (cluster.leader(), format!("node {leader} leads, in term "));
         until("the leader logs its term", || cluster.log(next).find("this node leads, in term "));
         let was_followed = cluster.ids().into_iter().any(|id| cluster.log(id).contains(&old));
@@ -140,7 +140,7 @@ fn killing_the_leader_again_and_again_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn paused_minority_is_tolerated_and_majority_reported() {
+fn paused_minority_is_tolerated_and_a_paused_majority_is_reported() {
     let cluster = Cluster::start("pause", 5, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
@@ -158,12 +158,12 @@ fn paused_minority_is_tolerated_and_majority_reported() {
     for id in &others[..3] {
         cluster.signal(*id, "CONT");
     }
-    cluster.wait_whole();
+    cluster.wait_connected();
     cluster.ok(&["submit", "--wait", "--", "true"]);
 }
 
 #[test]
-fn jobs_of_a_dead_node_and_of_a_frozen_one_run_elsewhere_under_a_higher_fence() {
+fn jobs_of_dead_and_frozen_nodes_are_reassigned_with_a_higher_fence() {
     // Each node has a free slot, so one victim's jobs could be reassigned to the other victim.
     let mut cluster = Cluster::start("node death", 5, &["--slots", "2"]);
     let file = cluster.dir().join("pids");
@@ -220,11 +220,11 @@ fn jobs_of_a_dead_node_and_of_a_frozen_one_run_elsewhere_under_a_higher_fence() 
     }
     println!("running elsewhere after {:?}", start.elapsed());
     for pid in &old {
-        until("the old command is gone", || (!lives(pid)).then_some(()));
+        until("the old command is gone", || (!is_alive(pid)).then_some(()));
     }
     cluster.signal(frozen, "CONT");
     cluster.spawn(dead);
-    cluster.wait_whole();
+    cluster.wait_connected();
     for job in &before {
         let now = cluster.json(&["get", &text(&job["id"])]);
         assert_eq!(now["attempt"], 2, "waking up changed nothing: {now}");
@@ -252,7 +252,7 @@ fn all_nodes_killed_at_once_keep_every_acknowledged_job() {
     for id in cluster.ids() {
         cluster.spawn(id);
     }
-    cluster.wait_whole();
+    cluster.wait_connected();
     let ids: Vec<&str> = ids.lines().collect();
     wait_for_success(&cluster, &ids);
     cluster.wait_digests(0);
@@ -271,7 +271,7 @@ fn every_node_finds_a_job_right_after_its_submit() {
 }
 
 #[test]
-fn sigterm_gives_jobs_back_without_using_up_an_attempt() {
+fn sigterm_releases_jobs_without_using_an_attempt() {
     let mut cluster = Cluster::start("term", 3, &["--slots", "1", "--grace", "300ms"]);
     let file = cluster.dir().join("started");
     let script = format!("echo started >> '{}'; exec sleep 600", file.display());
@@ -301,7 +301,7 @@ fn sigterm_gives_jobs_back_without_using_up_an_attempt() {
 }
 
 #[test]
-fn a_second_process_and_an_empty_directory_under_a_known_id_are_refused() {
+fn duplicate_process_and_wiped_directory_are_rejected() {
     let mut cluster = Cluster::start("identity", 3, &[]);
     cluster.ok(&["submit", "--wait", "--", "true"]);
     let output = cluster.node_command(1).arg("--slots").arg("0").output().unwrap();
@@ -324,7 +324,7 @@ fn a_second_process_and_an_empty_directory_under_a_known_id_are_refused() {
 }
 
 #[test]
-fn text_and_http_share_the_port_and_end_by_themselves() {
+fn text_and_http_share_the_port_and_close_their_connections() {
     let cluster = Cluster::start("text", 3, &[]);
     let answer = cluster.text(1, "status\nnodes\njobs\n");
     assert!(answer.matches("\nOK\n").count() >= 2 && answer.ends_with("OK\n"), "{answer}");
@@ -348,7 +348,7 @@ fn text_and_http_share_the_port_and_end_by_themselves() {
 }
 
 #[test]
-fn noise_on_the_port_causes_no_election() {
+fn garbage_on_the_port_causes_no_election() {
     let cluster = Cluster::start("noise", 3, &[]);
     repeat("keep the term under noise", 3, || keeps_its_term_under_noise(&cluster));
 }
@@ -378,7 +378,7 @@ fn keeps_its_term_under_noise(cluster: &Cluster) -> Result<(), String> {
 }
 
 #[test]
-fn a_bad_configuration_is_refused_with_what_to_do() {
+fn invalid_configuration_is_rejected_with_a_hint() {
     let dir = harness::scratch("config");
     let data = dir.join("data");
     let node = |args: &[&str]| {

@@ -49,7 +49,7 @@ fn every_slot_becomes_one_job_while_leaders_are_killed() {
     if let Some((node, _)) = down {
         cluster.spawn(node);
     }
-    cluster.wait_whole();
+    cluster.wait_connected();
     cluster.ok(&["cron", "pause", "beat"]);
     let cron = cluster.json(&["cron", "show", "beat"]);
     let jobs = until("every job ended", || {
@@ -127,7 +127,7 @@ fn feed(cluster: &Cluster, args: &[&str], file: impl AsRef<[u8]>) -> String {
 }
 
 #[test]
-fn crontab_is_imported_once_however_it_was_saved_and_runs_as_in_cron() {
+fn crontab_import_is_idempotent_across_encodings_and_runs_like_cron() {
     let cluster = Cluster::start("cron import", 1, &[]);
     let file = "WHO = \"J\u{fc}rgen\"\nHOME=/usr\n@annually root echo \"$WHO 5\\%\" $PWD; cat%a%b\n@reboot /x\n";
     assert_eq!(feed(&cluster, &["import"], file), "2, set, set, added echo, refused");
@@ -146,7 +146,7 @@ fn crontab_is_imported_once_however_it_was_saved_and_runs_as_in_cron() {
 }
 
 #[test]
-fn apply_follows_edits_and_removes_nothing_by_surprise() {
+fn apply_follows_edits_and_removes_crons_only_on_request() {
     let cluster = Cluster::start("cron apply", 1, &[]);
     let apply = |flags: &[&str], file: &str| feed(&cluster, &[&["apply"], flags].concat(), file);
     cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "true"]);

@@ -7,7 +7,7 @@ use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::types::JobId;
 
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 
 /// Returns the bytes in node 1's data directory, including removed files that it still holds open.
 fn bytes_used(cluster: &Cluster) -> u64 {
@@ -22,9 +22,9 @@ fn bytes_used(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn emptied_queue_gives_its_disk_back() {
+fn emptied_queue_frees_disk_space() {
     let cluster = Cluster::start("emptied", 1, &["--slots", "0", "--log-keep", "1MiB"]);
-    let client = Client::builder().seeds([cluster.addr(1)]).request_timeout(PATIENCE);
+    let client = Client::builder().seeds([cluster.addr(1)]).request_timeout(WAIT_TIMEOUT);
     let client = client.build().unwrap();
     let submit = |n: u8| client.submit(Job::payload("mail", vec![n; 250 << 10])).unwrap().id;
     let ids: Vec<JobId> = (0..100).map(submit).collect();

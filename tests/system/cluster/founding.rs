@@ -12,7 +12,7 @@ fn with_jobs(name: &str) -> Cluster {
     let cluster = Cluster::start(name, 3, &["--slots", "0"]);
     (0..JOBS).for_each(|_| drop(cluster.ok(&["submit", "--queue", "kept", "--payload", "x"])));
     cluster.wait_directories();
-    cluster.wait_whole();
+    cluster.wait_connected();
     // Nodes 1 and 2 can commit without node 3.
     until("node 3 has every job", || {
         let jobs = cluster.ok(&["--addrs", cluster.addr(3), "list", "--stale", "--json"]);
@@ -24,7 +24,7 @@ fn with_jobs(name: &str) -> Cluster {
 }
 
 /// Moves the data directories of stopped nodes aside.
-fn lose(cluster: &Cluster, ids: &[usize]) {
+fn move_data_aside(cluster: &Cluster, ids: &[usize]) {
     for id in ids {
         fs::rename(cluster.data(*id), cluster.dir().join(format!("lost{id}"))).unwrap();
     }
@@ -38,7 +38,7 @@ fn restore(cluster: &Cluster, ids: &[usize]) {
     }
 }
 
-fn name_of(cluster: &Cluster) -> String {
+fn cluster_id(cluster: &Cluster) -> String {
     until("a leader", || Some(cluster.status()?["cluster_id"].as_str()?.to_owned()))
 }
 
@@ -49,9 +49,9 @@ fn jobs(cluster: &Cluster, how: &[&str]) -> usize {
 #[test]
 fn empty_majority_does_not_bootstrap_beside_existing_data() {
     let mut cluster = with_jobs("blank majority");
-    let name = name_of(&cluster);
+    let name = cluster_id(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    lose(&cluster, &[1, 2]);
+    move_data_aside(&cluster, &[1, 2]);
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     for id in [1, 2] {
         until("a word about the cluster that there is", || {
@@ -73,18 +73,18 @@ fn empty_majority_does_not_bootstrap_beside_existing_data() {
     [1, 2].into_iter().for_each(|id| cluster.kill(id));
     restore(&cluster, &[1, 2]);
     [1, 2].into_iter().for_each(|id| cluster.spawn(id));
-    cluster.wait_whole();
-    assert_eq!((name_of(&cluster), jobs(&cluster, &[])), (name, JOBS));
+    cluster.wait_connected();
+    assert_eq!((cluster_id(&cluster), jobs(&cluster, &[])), (name, JOBS));
 }
 
 #[test]
-fn a_node_that_stays_away_too_long_keeps_its_data_and_joins_no_other_cluster() {
+fn late_node_keeps_its_data_and_does_not_join_a_new_cluster() {
     let mut cluster = with_jobs("late survivor");
-    let name = name_of(&cluster);
+    let name = cluster_id(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    lose(&cluster, &[1, 2]);
+    move_data_aside(&cluster, &[1, 2]);
     [1, 2].into_iter().for_each(|id| cluster.spawn(id));
-    let other = name_of(&cluster);
+    let other = cluster_id(&cluster);
     assert_ne!(other, name);
     let waited = cluster.log(1);
     assert!(
@@ -110,8 +110,8 @@ fn a_node_that_stays_away_too_long_keeps_its_data_and_joins_no_other_cluster() {
 
     // With an empty directory, node 3 joins the new cluster, as its log advises.
     cluster.kill(3);
-    lose(&cluster, &[3]);
+    move_data_aside(&cluster, &[3]);
     cluster.spawn(3);
-    cluster.wait_whole();
-    assert_eq!((name_of(&cluster), jobs(&cluster, &[])), (other, 0));
+    cluster.wait_connected();
+    assert_eq!((cluster_id(&cluster), jobs(&cluster, &[])), (other, 0));
 }

@@ -12,7 +12,7 @@ use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::types::JobId;
 
-use super::members::ended;
+use super::members::run_until_exit;
 use crate::support::harness::{Cluster, until};
 
 /// Small files keep transfers short and leave log on both sides of a snapshot.
@@ -86,7 +86,7 @@ fn cut(path: &Path, to: u64) {
 impl Damage {
     /// Damages the directory, and returns text that the error must contain. The end of the last
     /// segment is left alone, because damage there looks like a torn write.
-    pub(crate) fn strike(self, data: &Path, rng: &mut fastrand::Rng) -> String {
+    pub(crate) fn inflict(self, data: &Path, rng: &mut fastrand::Rng) -> String {
         let logs = files(data, "log-");
         let snapshots = files(data, "snap-");
         assert!(logs.len() > 1 && !snapshots.is_empty(), "{logs:?} {snapshots:?}");
@@ -142,7 +142,7 @@ pub(crate) fn kill_with_snapshot(cluster: &mut Cluster, victim: usize) {
 
 /// Starts a node that must refuse to run, and returns its stderr.
 fn refusal(cluster: &Cluster, id: usize) -> String {
-    let output = ended(&mut cluster.node_command(id));
+    let output = run_until_exit(&mut cluster.node_command(id));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "node {id} starts on damaged data: {told}");
     told
@@ -174,16 +174,16 @@ pub(crate) fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn damaged_node_names_the_file_heals_and_votes_again() {
+fn damaged_node_reports_the_file_heals_and_votes_again() {
     let mut cluster = small("damage", 3);
     let mut rng = fastrand::Rng::with_seed(7);
     fill(&cluster, 1000);
     for (number, damage) in DAMAGES.into_iter().enumerate() {
         let victim = number % 3 + 1;
         fill(&cluster, 400);
-        cluster.wait_whole();
+        cluster.wait_connected();
         kill_with_snapshot(&mut cluster, victim);
-        let word = damage.strike(&cluster.data(victim), &mut rng);
+        let word = damage.inflict(&cluster.data(victim), &mut rng);
         let told = refusal(&cluster, victim);
         for word in [word.as_str(), "--heal", "raftq doctor --data", "must not vote"] {
             let is_there = told.contains(word) || (word == "must not vote" && told.contains("log"));
@@ -202,7 +202,7 @@ fn damaged_node_names_the_file_heals_and_votes_again() {
         cluster.kill(dead);
         fill(&cluster, 130);
         cluster.spawn(dead);
-        cluster.wait_whole();
+        cluster.wait_connected();
         fill(&cluster, 70);
         // Digests are computed every 64 entries.
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
@@ -215,7 +215,7 @@ fn damaged_node_names_the_file_heals_and_votes_again() {
     // The flag has no effect if nothing is damaged.
     cluster.stop(1);
     cluster.spawn_with(1, &["--heal"]);
-    cluster.wait_whole();
+    cluster.wait_connected();
     until("a word that nothing is damaged", || {
         cluster.log(1).contains("--heal: nothing is damaged").then_some(())
     });
@@ -226,7 +226,7 @@ fn healing_asks_the_peers_if_the_join_address_is_gone() {
     let mut cluster = small("damage", 3);
     fill(&cluster, 1000);
     kill_with_snapshot(&mut cluster, 3);
-    DAMAGES[0].strike(&cluster.data(3), &mut fastrand::Rng::with_seed(7));
+    DAMAGES[0].inflict(&cluster.data(3), &mut fastrand::Rng::with_seed(7));
     let gone = cluster.add_node();
     let (gone, peers) = (cluster.addr(gone).to_owned(), cluster.peers());
     let (peers, _gone) = peers.rsplit_once(',').unwrap();
@@ -241,7 +241,7 @@ fn damaged_identity_is_named_and_cannot_be_healed() {
     cut(&cluster.data(2).join("identity"), 30);
     let told = refusal(&cluster, 2);
     assert!(told.contains("identity is damaged") && told.contains("cannot be healed"), "{told}");
-    let output = ended(cluster.node_command(2).arg("--heal"));
+    let output = run_until_exit(cluster.node_command(2).arg("--heal"));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{told}");
     assert!(told.contains("cannot be healed"), "{told}");
@@ -296,7 +296,7 @@ fn minority_damaged_under_load_loses_no_acknowledged_job() {
             kill_with_snapshot(&mut cluster, *victim);
             let damage = DAMAGES[rng.usize(0..DAMAGES.len())];
             told.push(format!("node {victim}: {damage:?}"));
-            damage.strike(&cluster.data(*victim), &mut rng);
+            damage.inflict(&cluster.data(*victim), &mut rng);
         }
         for victim in &victims {
             refusal(&cluster, *victim);
@@ -310,7 +310,7 @@ fn minority_damaged_under_load_loses_no_acknowledged_job() {
             cluster.spawn_with(victims[0], &["--heal"]);
         }
         victims.iter().for_each(|victim| wait_healed(&cluster, *victim));
-        cluster.wait_whole();
+        cluster.wait_connected();
         for victim in &victims {
             for aside in files(&cluster.data(*victim), "damaged-") {
                 assert!(!contents(&aside).is_empty() || told.iter().any(|t| t.contains("Delete")));

@@ -47,7 +47,7 @@ fn expire(cluster: &Cluster, tasks: impl IntoIterator<Item = impl ToString>) {
 }
 
 #[test]
-fn every_ending_is_counted_even_if_the_job_is_purged_at_once() {
+fn every_finished_job_is_counted_even_if_purged_immediately() {
     let cluster = Cluster::start("job metrics", 1, &["--slots", "4"]);
     cluster.ok(&["cluster", "limits", "--finished-keep", "0", "--dead-bytes", "0"]);
     let submit = |task: &str, options: &[&str], script: &str| {
@@ -105,7 +105,7 @@ fn job_counts_once_through_transfers_snapshots_and_restarts() {
         cluster.wait_released(id, missed.parse().unwrap());
     }
     cluster.spawn(3);
-    cluster.wait_whole();
+    cluster.wait_connected();
     until("a snapshot", || {
         (values(&scrape(&cluster, 3, &[]), "raftq_snapshots_received_total") != [0.0]).then_some(())
     });
@@ -120,7 +120,7 @@ fn job_counts_once_through_transfers_snapshots_and_restarts() {
 
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
-    cluster.wait_whole();
+    cluster.wait_connected();
     expire(&cluster, ["charge"]);
     wait_sum(&cluster, 1.0);
 }

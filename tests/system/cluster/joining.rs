@@ -26,7 +26,7 @@ fn join(cluster: &Cluster, ticket: &str, data: &Path) -> Output {
 }
 
 #[test]
-fn ticket_makes_one_node_and_no_second_one() {
+fn ticket_can_be_used_only_once() {
     let mut cluster = Cluster::start("joining", 1, &[]);
     let tls = cluster.dir().join("authority");
     let tls_text = tls.display().to_string();
@@ -47,7 +47,7 @@ fn ticket_makes_one_node_and_no_second_one() {
     // The inviting node must use these certificates.
     assert_eq!(cluster.stop(1), Some(0));
     cluster.spawn_with(1, &["--tls", &tls_text]);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let ticket = text(&invite(&cluster).stdout);
     // A terminal may wrap the ticket.
     let (start, end) = ticket.trim().split_at(60);
@@ -76,11 +76,11 @@ fn ticket_makes_one_node_and_no_second_one() {
 #[test]
 fn cluster_is_encrypted_node_by_node() {
     let mut cluster = Cluster::start("encrypted", 3, &[]);
-    cluster.certify();
+    cluster.create_certificates();
     for id in cluster.ids() {
         assert_eq!(cluster.stop(id), Some(0));
         cluster.spawn(id);
-        cluster.wait_whole();
+        cluster.wait_connected();
         assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "goes on"]), "goes on\n");
     }
     let is_encrypted = |id: usize| {

@@ -16,12 +16,12 @@ use crate::support::http::get;
 const LONG_LEASE: [&str; 2] = ["--lease", "5m"];
 
 /// A running `raftq logs` process and its output.
-struct Following {
+struct LogsProcess {
     child: Child,
     stdout: BufReader<ChildStdout>,
 }
 
-impl Following {
+impl LogsProcess {
     fn begin(addrs: &str, args: &[&str]) -> Self {
         let mut child = Command::new("timeout")
             .args(["240", raftq_binary(), "--addrs", addrs, "logs"])
@@ -50,7 +50,7 @@ impl Following {
     }
 }
 
-impl Drop for Following {
+impl Drop for LogsProcess {
     fn drop(&mut self) {
         // The process has already exited, unless the test failed.
         self.child.kill().ok();
@@ -85,24 +85,24 @@ fn guard_of(node: u32) -> u32 {
 }
 
 #[test]
-fn output_is_seen_while_it_runs_from_every_node_and_afterwards() {
+fn live_and_stored_output_is_readable_from_every_node() {
     let cluster = Cluster::start("logs", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("echo one; {}; echo two >&2; printf three", gate.shell());
     let id = submit(&cluster, &LONG_LEASE, &script);
     // The follower of a pending job would print a notice.
     runner(&cluster, &id, 1);
-    let mut all: Vec<Following> = cluster
+    let mut all: Vec<LogsProcess> = cluster
         .ids()
         .iter()
-        .map(|node| Following::begin(cluster.addr(*node), &["-f", &id]))
+        .map(|node| LogsProcess::begin(cluster.addr(*node), &["-f", &id]))
         .collect();
     for following in &mut all {
         assert_eq!(following.line(), "one\n", "while it runs");
     }
     // Without `-f`, the command prints the output so far and exits.
     for node in cluster.ids() {
-        let (text, told, code) = Following::begin(cluster.addr(node), &[&id]).end();
+        let (text, told, code) = LogsProcess::begin(cluster.addr(node), &[&id]).end();
         assert_eq!((text.as_slice(), told.as_str(), code), (&b"one\n"[..], "", Some(0)));
     }
     let text = cluster.text(1, &format!("output {id}\n"));
@@ -114,7 +114,7 @@ fn output_is_seen_while_it_runs_from_every_node_and_afterwards() {
     }
     for node in cluster.ids() {
         for args in [&["-f", &id][..], &[&id]] {
-            let (text, _, code) = Following::begin(cluster.addr(node), args).end();
+            let (text, _, code) = LogsProcess::begin(cluster.addr(node), args).end();
             assert_eq!((text.as_slice(), code), (&b"one\ntwo\nthree"[..], Some(0)));
         }
         let text = cluster.text(node, &format!("output {id}\n"));
@@ -132,17 +132,17 @@ fn output_is_seen_while_it_runs_from_every_node_and_afterwards() {
 }
 
 #[test]
-fn follower_goes_through_retries_and_ends_as_the_job_does() {
+fn logs_follow_spans_retries_and_exits_with_the_job() {
     let cluster = Cluster::start("logs retry", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("echo attempt $RAFTQ_ATTEMPT; {}; exit 7", gate.shell());
     // This job stays pending because no worker has the tag.
     let waits = submit(&cluster, &["--tag", "moon"], "true");
-    let (text, told, code) = Following::begin(&cluster.addrs(), &[&waits]).end();
+    let (text, told, code) = LogsProcess::begin(&cluster.addrs(), &[&waits]).end();
     assert_eq!((text.len(), told.trim(), code), (0, "raftq: waiting for a worker", Some(0)));
 
     let id = submit(&cluster, &["--retries", "1", "--backoff", "1s", "--lease", "5m"], &script);
-    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = LogsProcess::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "attempt 1\n");
     gate.open();
     let (rest, told, code) = following.end();
@@ -150,13 +150,13 @@ fn follower_goes_through_retries_and_ends_as_the_job_does() {
     assert!(told.contains("raftq: attempt 2 began at node-"), "{told}");
     assert!(told.contains("the job has failed"), "{told}");
 
-    let cancelled = Following::begin(&cluster.addrs(), &["-f", &waits]);
+    let cancelled = LogsProcess::begin(&cluster.addrs(), &["-f", &waits]);
     cluster.ok(&["cancel", &waits]);
     assert_eq!(cancelled.end().2, Some(8));
 }
 
 #[test]
-fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
+fn logs_follow_survives_losing_the_leader_and_the_worker() {
     let mut cluster = Cluster::start("logs kills", 5, &[]);
     let (first, second) = (Gate::new(&cluster, "first"), Gate::new(&cluster, "second"));
     let script = format!(
@@ -173,7 +173,7 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
         let leader = cluster.leader();
         (node != leader).then_some((id, node, leader))
     });
-    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = LogsProcess::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "attempt 1\n");
     cluster.kill(leader);
     first.open();
@@ -190,7 +190,7 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
 }
 
 #[test]
-fn output_flood_is_followed_whole_in_bounded_memory() {
+fn output_flood_is_followed_completely_in_bounded_memory() {
     const FLOOD: u64 = 100 << 20;
     let cluster = Cluster::start_exactly("logs flood", 3, &["--segment", "1MiB"], false);
     let (gate, over) = (Gate::new(&cluster, "gate"), Gate::new(&cluster, "over"));
@@ -201,7 +201,7 @@ fn output_flood_is_followed_whole_in_bounded_memory() {
     );
     let id = submit(&cluster, &LONG_LEASE, &script);
     let node = runner(&cluster, &id, 1);
-    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = LogsProcess::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "begin\n");
     let (node, guard) = (cluster.pid(node), guard_of(cluster.pid(node)));
     let before = (resident_kib(node), resident_kib(guard));
@@ -230,7 +230,7 @@ fn output_flood_is_followed_whole_in_bounded_memory() {
 }
 
 #[test]
-fn follower_reports_the_length_of_a_gap_and_fails() {
+fn logs_follow_reports_the_length_of_a_gap_and_fails() {
     let cluster = Cluster::start("logs gap", 1, &["--output-keep", "0"]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("head -c 999999 /dev/zero; echo; {}", gate.shell());
@@ -238,7 +238,7 @@ fn follower_reports_the_length_of_a_gap_and_fails() {
     until("the end of the output", || {
         cluster.raftq(&["logs", &id]).stdout.ends_with(b"\n").then_some(())
     });
-    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = LogsProcess::begin(&cluster.addrs(), &["-f", &id]);
     let dropped = 1_000_000 - following.line().len();
     gate.open();
     let (rest, told, code) = following.end();
@@ -261,7 +261,7 @@ fn library_worker_log_is_live_and_its_result_follows() {
     });
     let (stop, stopped) = futures::channel::oneshot::channel::<()>();
     let worker = async_std::task::spawn(worker.run_until(stopped.map(drop)));
-    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = LogsProcess::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "<halfway>\n");
     until("the job's page shows the log", || {
         let page = get(cluster.addr(2), &format!("/jobs/{id}")).text();

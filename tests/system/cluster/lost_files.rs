@@ -20,7 +20,7 @@ use self::Target::{
     Spare, Tail,
 };
 use super::repair::{metric, read, wait_repaired};
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 
 /// A node keeps payloads of this size in memory, so it needs no peer to repair them.
 const SMALL_BYTES: usize = 3500;
@@ -167,7 +167,7 @@ impl Fixture {
 
     fn submit(&mut self, count: usize, bytes: usize) {
         let client = Client::builder().seeds(self.cluster.addrs().split(','));
-        let client = client.request_timeout(PATIENCE).build().unwrap();
+        let client = client.request_timeout(WAIT_TIMEOUT).build().unwrap();
         for _ in 0..count {
             let payload = self.jobs.len().to_string() + &".".repeat(bytes);
             let id = client.submit(Job::payload("q", payload.clone())).unwrap().id;
@@ -261,7 +261,7 @@ impl Fixture {
         let before = self.cluster.log(1).len();
         self.cluster.spawn(1);
         until("an error", || self.cluster.log(1)[before..].find("ERROR"));
-        assert_eq!(self.cluster.wait_end(1), Some(1));
+        assert_eq!(self.cluster.wait_exit(1), Some(1));
         self.cluster.log(1).split_off(before)
     }
 
@@ -295,17 +295,17 @@ fn repair_and_continue(fixture: &mut Fixture) {
 }
 
 #[test]
-fn single_node_repairs_each_file() {
+fn single_node_repairs_each_lost_file() {
     check_running(1, repair_and_continue);
 }
 
 #[test]
-fn member_repairs_each_file() {
+fn member_repairs_each_lost_file() {
     check_running(3, repair_and_continue);
 }
 
 #[test]
-fn stopping_node_repairs_each_file() {
+fn stopping_node_repairs_each_lost_file() {
     check_running(1, |fixture| assert_eq!(fixture.cluster.stop(1), Some(0)));
 }
 
@@ -332,29 +332,29 @@ fn check_stopped(nodes: usize) {
 }
 
 #[test]
-fn single_node_starts_complete_or_not_at_all() {
+fn single_node_starts_with_all_data_or_not_at_all() {
     check_stopped(1);
 }
 
 #[test]
-fn member_starts_complete_or_heals() {
+fn member_starts_with_all_data_or_heals() {
     check_stopped(3);
 }
 
 #[test]
-fn whole_cluster_stops_just_after_losing_its_logs() {
+fn clean_stop_after_all_logs_are_deleted_loses_nothing() {
     let mut fixture = Fixture::new(3, &[]);
     fixture.submit(4, LARGE_BYTES);
     (1..=3).for_each(|node| fixture.settle(node));
     (1..=3).for_each(|node| fixture.damage(node, AllSegments, Delete));
     (1..=3).for_each(|node| fixture.cluster.signal(node, "TERM"));
-    (1..=3).for_each(|node| assert_eq!(fixture.cluster.wait_end(node), Some(0)));
+    (1..=3).for_each(|node| assert_eq!(fixture.cluster.wait_exit(node), Some(0)));
     fixture.start_all();
     (1..=3).for_each(|node| fixture.assert_complete(node));
 }
 
 #[test]
-fn job_acknowledged_after_the_loss_survives_a_kill() {
+fn job_acknowledged_after_file_loss_survives_a_kill() {
     let mut fixture = Fixture::new(1, &[]);
     for (target, fault) in [(Tail(2), Delete), (Current, Replace), (Directory, Delete)] {
         fixture.submit(2, LARGE_BYTES);
@@ -399,7 +399,7 @@ fn segments_that_are_no_longer_open_are_repaired_from_peers() {
 }
 
 #[test]
-fn files_kept_for_reuse_are_not_needed() {
+fn losing_spare_segment_files_is_harmless() {
     for fault in [Delete, Move, Empty] {
         let mut fixture = Fixture::new(1, &["--log-keep", "64KiB", "--snapshot-at", "512KiB"]);
         fixture.submit(13, LARGE_BYTES);
@@ -423,13 +423,13 @@ fn lost_payload_fails_the_stop_and_the_next_start() {
 }
 
 #[test]
-fn moved_directory_stops_the_node_and_stays_complete() {
+fn moving_the_directory_stops_the_node_without_data_loss() {
     for nodes in [1, 3] {
         let mut fixture = Fixture::new(nodes, &[]);
         fixture.submit(3, LARGE_BYTES);
         fixture.damage_running(1, Directory, Rename);
         until("the error", || fixture.cluster.log(1).find("Move it back"));
-        assert_eq!(fixture.cluster.wait_end(1), Some(1));
+        assert_eq!(fixture.cluster.wait_exit(1), Some(1));
         let data = fixture.cluster.data(1);
         fs::rename(data.with_extension("old"), data).unwrap();
         fixture.assert_restarts();
@@ -445,7 +445,7 @@ fn start_without_the_directory_is_reported() {
         fixture.damage(1, Directory, fault);
         assert_eq!(fixture.doctor(1).0, Some(3));
         fixture.cluster.spawn_bare(1, &[]);
-        assert_eq!(fixture.cluster.wait_end(1), Some(2));
+        assert_eq!(fixture.cluster.wait_exit(1), Some(2));
         let before = fixture.cluster.log(1).len();
         fixture.cluster.spawn(1);
         until(words, || fixture.cluster.log(1)[before..].find(words));
@@ -471,7 +471,7 @@ fn recover_keeps_the_jobs_before_a_missing_tail() {
 }
 
 #[test]
-fn zeroed_tail_after_a_clean_stop_is_refused_and_can_be_recovered() {
+fn zeroed_tail_after_a_clean_stop_is_rejected_and_can_be_recovered() {
     for kept in [1, 4] {
         let mut fixture = Fixture::new(1, &[]);
         fixture.submit(5, 20);
@@ -530,7 +530,7 @@ fn renamed_segments_are_ignored_after_their_repair() {
 
 /// An earlier version does not record the newest segment in the identity.
 #[test]
-fn renamed_tail_is_refused_despite_a_lagging_identity() {
+fn renamed_tail_is_rejected_despite_a_lagging_identity() {
     let mut fixture = Fixture::new(1, &[]);
     let path = fixture.cluster.data(1).join("identity");
     let identity = fs::read(&path).unwrap();

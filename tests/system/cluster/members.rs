@@ -41,13 +41,13 @@ fn wait_voter(cluster: &Cluster, id: usize) {
 }
 
 #[track_caller]
-fn says(output: &Output, code: i32, words: &str) {
+fn assert_exit(output: &Output, code: i32, words: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && said.contains(words), "{output:?}");
 }
 
 /// Runs a node that should refuse to start. Kills it at the deadline, so that the test cannot hang.
-pub(super) fn ended(node: &mut Command) -> Output {
+pub(super) fn run_until_exit(node: &mut Command) -> Output {
     let mut child = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     catch_unwind(AssertUnwindSafe(|| until("the node ends", || child.try_wait().unwrap()))).ok();
     child.kill().ok();
@@ -55,30 +55,39 @@ pub(super) fn ended(node: &mut Command) -> Output {
 }
 
 #[test]
-fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
+fn m4_m9_m11_lost_directory_is_replaced_and_the_old_one_is_retired() {
     let mut cluster = with_jobs("replace", 3);
     // `--replace` is required only once the log records the node's directory.
     cluster.wait_directories();
     let seed = cluster.addr(1).to_owned();
     let spare = cluster.add_node();
-    let ask =
-        |flags: &[&str]| ended(cluster.bare_command(spare).args(["--join", &seed]).args(flags));
-    says(&ask(&["--replace"]), 2, "--id N");
-    says(&ask(&["--id", "3", "--replace"]), 1, "node 3 is running");
-    says(&ask(&["--id", "9", "--replace"]), 1, "there is no node 9: the members are 1, 2, 3");
-    says(&ask(&["--id", "3"]), 1, "add --replace");
+    let ask = |flags: &[&str]| {
+        run_until_exit(cluster.bare_command(spare).args(["--join", &seed]).args(flags))
+    };
+    assert_exit(&ask(&["--replace"]), 2, "--id N");
+    assert_exit(&ask(&["--id", "3", "--replace"]), 1, "node 3 is running");
+    assert_exit(
+        &ask(&["--id", "9", "--replace"]),
+        1,
+        "there is no node 9: the members are 1, 2, 3",
+    );
+    assert_exit(&ask(&["--id", "3"]), 1, "add --replace");
 
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(spare)).unwrap();
     fs::rename(cluster.data(3), cluster.data(spare)).unwrap();
-    says(&ended(cluster.bare_command(3).args(["--join", &seed])), 1, "--id 3 --replace");
+    assert_exit(
+        &run_until_exit(cluster.bare_command(3).args(["--join", &seed])),
+        1,
+        "--id 3 --replace",
+    );
     let line = ["--id", "3", "--join", &seed, "--replace"];
     cluster.spawn_bare(3, &line);
     wait_voter(&cluster, 3);
 
-    says(&ended(&mut cluster.bare_command(spare)), 10, "node 3 was replaced");
+    assert_exit(&run_until_exit(&mut cluster.bare_command(spare)), 10, "node 3 was replaced");
     [1, 2, 3].into_iter().for_each(|id| cluster.kill(id));
-    says(&ended(&mut cluster.bare_command(spare)), 10, "can never start again");
+    assert_exit(&run_until_exit(&mut cluster.bare_command(spare)), 10, "can never start again");
 
     // The same flags restart the node while its seed is down. The election needs its vote.
     cluster.spawn_bare(3, &line);
@@ -88,9 +97,9 @@ fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
 }
 
 #[test]
-fn m6_m8_m10_a_cluster_grows_and_its_founder_leaves_with_its_command_finished() {
+fn m6_m8_m10_cluster_grows_and_its_first_node_leaves_gracefully() {
     let mut cluster = fill(Cluster::start("grow", 1, &[]));
-    says(&cluster.raftq(&["cluster", "remove", "1"]), 1, "the last voter");
+    assert_exit(&cluster.raftq(&["cluster", "remove", "1"]), 1, "the last voter");
     let go = cluster.dir().join("go");
     let waits = [
         "submit",
@@ -111,10 +120,10 @@ fn m6_m8_m10_a_cluster_grows_and_its_founder_leaves_with_its_command_finished() 
     }
     [2, 3].into_iter().for_each(|id| wait_voter(&cluster, id));
 
-    says(&cluster.raftq(&["cluster", "remove", "1"]), 0, "both must be up");
+    assert_exit(&cluster.raftq(&["cluster", "remove", "1"]), 0, "both must be up");
     until("the word", || cluster.log(1).contains("node 1 was removed").then_some(()));
     fs::write(&go, "").unwrap();
-    assert_eq!(cluster.wait_end(1), RETIRED);
+    assert_eq!(cluster.wait_exit(1), RETIRED);
     let done = cluster.json(&["wait", job.trim()]);
     assert_eq!(
         (&done["status"], &done["worker"]),
@@ -123,33 +132,34 @@ fn m6_m8_m10_a_cluster_grows_and_its_founder_leaves_with_its_command_finished() 
     );
     assert_eq!(jobs(&cluster), JOBS);
 
-    says(&cluster.raftq(&["cluster", "remove", "1"]), 0, "already removed");
-    says(&cluster.raftq(&["cluster", "remove", "9"]), 3, "no node 9");
+    assert_exit(&cluster.raftq(&["cluster", "remove", "1"]), 0, "already removed");
+    assert_exit(&cluster.raftq(&["cluster", "remove", "9"]), 3, "no node 9");
     fs::remove_dir_all(cluster.data(1)).unwrap();
-    let again = ended(cluster.bare_command(1).args(["--id", "1", "--join", cluster.addr(2)]));
-    says(&again, 1, "never reused: use --id 4");
+    let again =
+        run_until_exit(cluster.bare_command(1).args(["--id", "1", "--join", cluster.addr(2)]));
+    assert_exit(&again, 1, "never reused: use --id 4");
 }
 
 #[test]
-fn m9_m11_nothing_is_removed_or_stopped_that_the_majority_needs() {
+fn m9_m11_nodes_needed_for_a_quorum_cannot_be_removed_or_stopped() {
     let mut cluster = with_jobs("remove", 3);
     cluster.ok(&["cluster", "may-stop", "3", "--wait", "--timeout", "60s"]);
-    says(&cluster.raftq(&["cluster", "may-stop", "2", "3"]), 5, "a quorum is 2");
-    says(&cluster.raftq(&["cluster", "may-stop", "4"]), 3, "no node 4");
+    assert_exit(&cluster.raftq(&["cluster", "may-stop", "2", "3"]), 5, "a quorum is 2");
+    assert_exit(&cluster.raftq(&["cluster", "may-stop", "4"]), 3, "no node 4");
     cluster.kill(3);
-    says(&cluster.raftq(&["cluster", "remove", "2", "--timeout", "60s"]), 1, "no majority");
-    says(&cluster.raftq(&["cluster", "may-stop", "2"]), 5, "catching up: node 3");
+    assert_exit(&cluster.raftq(&["cluster", "remove", "2", "--timeout", "60s"]), 1, "no majority");
+    assert_exit(&cluster.raftq(&["cluster", "may-stop", "2"]), 5, "catching up: node 3");
     cluster.ok(&["cluster", "remove", "3"]);
     // Node 3 was down when it was removed, and learns of the removal when it restarts.
     cluster.spawn(3);
-    assert_eq!(cluster.wait_end(3), RETIRED);
+    assert_eq!(cluster.wait_exit(3), RETIRED);
     cluster.ok(&["cluster", "remove", "2"]);
-    assert_eq!(cluster.wait_end(2), RETIRED);
+    assert_eq!(cluster.wait_exit(2), RETIRED);
     assert_eq!(jobs(&cluster), JOBS);
 }
 
 #[test]
-fn p8_one_node_moves_and_then_all_at_once() {
+fn p8_one_or_all_nodes_can_change_address() {
     let mut cluster = with_jobs("move", 3);
     let leader = cluster.leader();
     cluster.kill(leader);
@@ -166,7 +176,7 @@ fn p8_one_node_moves_and_then_all_at_once() {
 }
 
 #[test]
-fn an_observer_reads_and_runs_commands_and_is_not_missed() {
+fn observer_serves_reads_and_runs_commands_without_affecting_the_quorum() {
     let mut cluster = fill(Cluster::start("observer", 1, &[]));
     let (seed, id) = (cluster.addr(1).to_owned(), cluster.add_node());
     cluster.spawn_bare(id, &["--join", &seed, "--observer", "--tag", "far"]);
@@ -177,7 +187,7 @@ fn an_observer_reads_and_runs_commands_and_is_not_missed() {
     );
     let read = ["--addrs", cluster.addr(id), "list", "--stale", "--queue", "kept", "--json"];
     until("the observer has all", || (cluster.ok(&read).lines().count() == JOBS).then_some(()));
-    says(&cluster.raftq(&["cluster", "transfer", "--to", "2"]), 1, "no voter");
+    assert_exit(&cluster.raftq(&["cluster", "transfer", "--to", "2"]), 1, "no voter");
     cluster.ok(&["cluster", "may-stop", "2"]);
     cluster.kill(id);
     assert_eq!(jobs(&fill(cluster)), 2 * JOBS);
@@ -194,7 +204,7 @@ fn m5_returning_node_votes_for_an_unknown_directory() {
     cluster.spawn_bare(4, &["--id", "4", "--join", &seed, "--replace"]);
     wait_voter(&cluster, 4);
     ["1", "2"].into_iter().for_each(|id| drop(cluster.ok(&["cluster", "remove", id])));
-    [1, 2].into_iter().for_each(|id| assert_eq!(cluster.wait_end(id), RETIRED));
+    [1, 2].into_iter().for_each(|id| assert_eq!(cluster.wait_exit(id), RETIRED));
     cluster.kill(3);
     cluster.spawn_bare(5, &[]);
     wait_voter(&cluster, 5);
@@ -202,7 +212,7 @@ fn m5_returning_node_votes_for_an_unknown_directory() {
 }
 
 #[test]
-fn b10_an_older_copy_of_a_directory_is_named_with_what_to_do() {
+fn b10_outdated_directory_copy_is_reported_with_a_hint() {
     let mut cluster = with_jobs("older copy", 1);
     let (seed, id) = (cluster.addr(1).to_owned(), cluster.add_node());
     let copy = cluster.dir().join("copy");
@@ -224,11 +234,11 @@ fn b10_an_older_copy_of_a_directory_is_named_with_what_to_do() {
     fs::rename(&copy, cluster.data(id)).unwrap();
     cluster.spawn_bare(id, &[]);
     until("a word in the log", || cluster.log(1).contains("is an older copy").then_some(()));
-    says(&cluster.raftq(&["cluster", "status"]), 5, "--id 2 --join ADDR --replace");
+    assert_exit(&cluster.raftq(&["cluster", "status"]), 5, "--id 2 --join ADDR --replace");
 }
 
 #[test]
-fn m12_m15_p9_blank_majority_hint_recovers_all_jobs() {
+fn m12_m15_p9_following_the_hint_recovers_all_jobs_from_a_wiped_majority() {
     let mut cluster = with_jobs("blank majority", 3);
     let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
     let (seed, data) = (cluster.addr(3).to_owned(), cluster.data(3));
@@ -246,7 +256,11 @@ fn m12_m15_p9_blank_majority_hint_recovers_all_jobs() {
         until(words, || cluster.log(1).contains(words).then_some(()));
     }
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    says(&ended(&mut cluster.node_command(1)), 1, "will not bootstrap a new cluster");
+    assert_exit(
+        &run_until_exit(&mut cluster.node_command(1)),
+        1,
+        "will not bootstrap a new cluster",
+    );
     cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name]);
     cluster.spawn(3);
     [1, 2].into_iter().for_each(|id| cluster.spawn_with(id, &["--join", &seed]));
@@ -256,15 +270,15 @@ fn m12_m15_p9_blank_majority_hint_recovers_all_jobs() {
 }
 
 #[test]
-fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
+fn tickets_add_and_replace_a_node_of_an_encrypted_cluster() {
     let mut cluster = with_jobs("ticket", 1);
     let tls = cluster.dir().join("authority").display().to_string();
     cluster.ok(&["cert", "init", "--peers", &cluster.peers(), &tls]);
     cluster.kill(1);
     cluster.spawn_with(1, &["--tls", &tls]);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let id = cluster.add_node();
-    says(&cluster.raftq(&["cluster", "invite", "2", "--tls", &tls]), 2, "--at HOST:PORT");
+    assert_exit(&cluster.raftq(&["cluster", "invite", "2", "--tls", &tls]), 2, "--at HOST:PORT");
     for flag in ["--observer", "--replace"] {
         let ticket =
             cluster.ok(&["cluster", "invite", "2", "--tls", &tls, "--at", cluster.addr(id)]);
@@ -291,7 +305,7 @@ fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
 
 /// If the wrong address were in the log, the other nodes would have no other after a restart.
 #[test]
-fn an_address_at_which_a_node_is_not_reached_is_not_recorded() {
+fn unreachable_advertised_address_is_not_recorded() {
     let mut cluster = with_jobs("mistyped", 3);
     let nowhere = cluster.add_node();
     let wrong = cluster.addr(nowhere).to_owned();
@@ -306,11 +320,11 @@ fn an_address_at_which_a_node_is_not_reached_is_not_recorded() {
 }
 
 #[test]
-fn a_directory_of_one_cluster_does_not_seem_to_join_another() {
+fn used_directory_cannot_join_another_cluster() {
     let (mut own, other) = (with_jobs("own", 1), with_jobs("other", 1));
     own.kill(1);
-    let joining = ended(own.bare_command(1).args(["--join", other.addr(1)]));
-    says(&joining, 1, "can join only with an empty directory");
+    let joining = run_until_exit(own.bare_command(1).args(["--join", other.addr(1)]));
+    assert_exit(&joining, 1, "can join only with an empty directory");
 }
 
 #[test]

@@ -12,9 +12,9 @@ use raftq::net::shared::FULL;
 use raftq::wire::hello::Hello;
 
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{PATIENCE, scratch, until};
+use crate::support::harness::{WAIT_TIMEOUT, scratch, until};
 use crate::support::ports::free_addr;
-use crate::support::raw::{Guest, dial, opening};
+use crate::support::raw::{RawConnection, dial, opening};
 
 /// A single node with an open-file limit. Dropping it kills the node and removes its directory.
 struct Node {
@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn client(&self) -> Client {
-        let client = Client::builder().seeds([&self.addr]).request_timeout(PATIENCE).build();
+        let client = Client::builder().seeds([&self.addr]).request_timeout(WAIT_TIMEOUT).build();
         let client = client.unwrap();
         client.submit(job()).unwrap();
         client
@@ -116,7 +116,7 @@ fn node_at_its_connection_limit_keeps_working() {
     assert!(refused.contains(FULL), "{refused}");
     fill(5, &client);
     let ran = client.submit(Job::command(["true"])).unwrap();
-    assert!(client.wait(&[ran.id], Some(PATIENCE)).unwrap()[0].is_ok());
+    assert!(client.wait(&[ran.id], Some(WAIT_TIMEOUT)).unwrap()[0].is_ok());
 
     let mut probe = dial(&node.addr);
     probe.write_all(b"GET /healthz HTTP/1.1\r\nHost: n\r\n\r\n").unwrap();
@@ -155,21 +155,21 @@ fn brief_descriptor_exhaustion_is_harmless() {
     until("the reserve is used up", || node.log().contains("waiting to open").then_some(()));
     node.limit(1000);
     filling.unwrap().join().unwrap();
-    Guest::client(&node.addr);
+    RawConnection::client(&node.addr);
 }
 
 /// The node raises its own limit, but some programs fail with descriptors above 1,024.
 #[test]
-fn commands_have_the_limit_that_the_node_has_found() {
+fn commands_inherit_the_original_open_file_limit() {
     let node = Node::start("found", "1024:4096", &[]);
     let client = node.client();
     let id = client.submit(Job::command(["sh", "-c", "ulimit -Sn"])).unwrap().id;
-    let ended = client.wait(&[id], Some(PATIENCE)).unwrap().remove(0).unwrap();
+    let ended = client.wait(&[id], Some(WAIT_TIMEOUT)).unwrap().remove(0).unwrap();
     assert_eq!(&ended.output[..], b"1024\n", "{ended:?}");
 }
 
 #[test]
-fn limit_too_low_for_a_node_is_refused_at_the_start() {
+fn limit_too_low_for_a_node_is_rejected_at_the_start() {
     let mut node = Node::start("too few files", "100", &[]);
     let code = node.child.wait().unwrap().code();
     let log = node.log();

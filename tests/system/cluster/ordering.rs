@@ -108,7 +108,7 @@ fn next_job_starts_when_the_cancelled_command_has_ended() {
 }
 
 #[test]
-fn leader_times_out_a_worker_that_does_not_and_why_knows_that_it_drains() {
+fn leader_enforces_job_timeouts_and_why_reports_draining_workers() {
     let cluster = Cluster::start("leader timeout", 1, &["--slots", "0"]);
     let id = submit(&cluster, &["--queue", "h", "--job-timeout", "1s", "--payload", "x"]);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();

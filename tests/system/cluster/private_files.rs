@@ -26,7 +26,7 @@ fn assert_private(path: &Path) {
 
 fn start_and_stop(cluster: &mut Cluster) {
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert_eq!(cluster.stop(1), Some(0));
 }
 

@@ -10,18 +10,19 @@ use raftq::types::{JobId, Level};
 use raftq::wire::message::{Code, Reply, Request};
 use raftq::wire::reads::Consistency;
 
-use crate::support::harness::{Cluster, PATIENCE, until};
-use crate::support::raw::{Guest, encoded};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::support::raw::{RawConnection, encoded};
 
 const PAYLOAD_BYTES: usize = 8 << 10;
 
 /// These flags trigger a snapshot after about 16 payloads.
-const OFTEN: [&str; 6] = ["--segment", "64KiB", "--log-keep", "64KiB", "--snapshot-at", "128KiB"];
+const FREQUENT_SNAPSHOTS: [&str; 6] =
+    ["--segment", "64KiB", "--log-keep", "64KiB", "--snapshot-at", "128KiB"];
 
 fn start(name: &str, flags: &[&str]) -> (Cluster, Client) {
     let cluster = Cluster::start(name, 3, &[flags, &["--slots", "0"]].concat());
     until("the newest level", || (cluster.status()?["level"] == Level::NEWEST.0).then_some(()));
-    let client = Client::builder().seeds(cluster.addrs().split(',')).request_timeout(PATIENCE);
+    let client = Client::builder().seeds(cluster.addrs().split(',')).request_timeout(WAIT_TIMEOUT);
     (cluster, client.build().unwrap())
 }
 
@@ -59,7 +60,7 @@ fn flip(cluster: &Cluster, node: usize, prefix: &str, number: usize) -> bool {
 pub(super) fn read(cluster: &Cluster, node: usize, id: JobId) -> Result<Body, Code> {
     let read = Box::new(Request::GetJob { id });
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
-    let mut guest = Guest::client(cluster.addr(node));
+    let mut guest = RawConnection::client(cluster.addr(node));
     std::io::Write::write_all(&mut guest.stream, &encoded(&request.to_frame(1))).unwrap();
     match guest.reply().expect("a response").1 {
         Reply::ReadAt { reply, .. } => match *reply {
@@ -102,7 +103,7 @@ pub(super) fn wait_repaired(cluster: &Cluster, node: usize) {
 fn restart_all(cluster: &mut Cluster) {
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
-    cluster.wait_whole();
+    cluster.wait_connected();
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn node_that_reports_a_repair_has_no_other_damaged_file() {
 
 #[test]
 fn damaged_snapshot_is_replaced_before_it_is_sent() {
-    let (mut cluster, client) = start("damaged snapshot", &OFTEN);
+    let (mut cluster, client) = start("damaged snapshot", &FREQUENT_SNAPSHOTS);
     let behind = cluster.leader() % 3 + 1;
     cluster.kill(behind);
     let ids = submit(&client, 0..40);
@@ -181,7 +182,7 @@ fn damaged_snapshot_is_replaced_before_it_is_sent() {
     let leader = cluster.leader();
     until("a snapshot with the payload", || flip(&cluster, leader, "snap-", 0).then_some(()));
     cluster.spawn(behind);
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert_intact(&cluster, behind, &ids);
     assert_intact(&cluster, leader, &ids);
     assert!(!cluster.log(behind).contains("checksum"), "{}", cluster.log(behind));
@@ -189,7 +190,7 @@ fn damaged_snapshot_is_replaced_before_it_is_sent() {
 
 #[test]
 fn payload_without_a_good_copy_is_reported_until_its_job_is_purged() {
-    let (mut cluster, client) = start("no good copy", &OFTEN);
+    let (mut cluster, client) = start("no good copy", &FREQUENT_SNAPSHOTS);
     let ids = submit(&client, 0..4);
     cluster.ids().into_iter().for_each(|node| wait_applied(&cluster, node, ids[3]));
     // Pause the nodes, so that none fetches the payload before all copies are damaged.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::repeat::repeat;
-use crate::support::service::{Folder, Logged, Manager, NODE, Running, ends};
+use crate::support::service::{Folder, Logged, Manager, NODE, Running, assert_exit};
 
 /// Reads `config show --json`: the source and the values of each key.
 fn shown(command: &mut Command) -> BTreeMap<String, Value> {
@@ -23,7 +23,7 @@ fn shown(command: &mut Command) -> BTreeMap<String, Value> {
         let row: Value = serde_json::from_str(line).unwrap();
         (row["key"].as_str().unwrap().to_owned(), json!([row["source"], row["values"]]))
     };
-    let text = ends(0, command);
+    let text = assert_exit(0, command);
     text.lines().map(row).collect()
 }
 
@@ -87,14 +87,14 @@ fn p11_config_errors_have_line_numbers() {
     ] {
         let folder = Folder::with(format!("{NODE}log-keep = '1MiB'\n{line}\n"));
         for verb in ["config check f.toml", "node --config f.toml"] {
-            let text = ends(2, &mut folder.raftq(verb));
+            let text = assert_exit(2, &mut folder.raftq(verb));
             assert!(text.contains("f.toml, line 6") && text.contains(told), "{line}: {text}");
         }
     }
 }
 
 #[test]
-fn p11_check_finds_what_a_start_would_and_changes_nothing() {
+fn p11_config_check_finds_startup_errors_without_side_effects() {
     for (config, told) in [
         (NODE.replace("data =", "# data ="), "--data"),
         (NODE.replace("listen = '127.0.0.1", "listen = '0.0.0.0"), "--tls"),
@@ -102,33 +102,35 @@ fn p11_check_finds_what_a_start_would_and_changes_nothing() {
         (format!("{NODE}clean-env = true\ninherit-env = true"), "cannot be used with"),
         ("queue = 'q'\nexec = ['./missing']".into(), "./missing"),
     ] {
-        let text = ends(2, &mut Folder::with(config).raftq("config check f.toml"));
+        let text = assert_exit(2, &mut Folder::with(config).raftq("config check f.toml"));
         assert!(text.contains(told), "{text}");
     }
     let folder = Folder::with(NODE);
-    assert!(ends(0, &mut folder.raftq("config check --config f.toml")).contains("valid"));
-    assert!(ends(2, &mut folder.raftq("node --config g.toml")).contains("g.toml"));
+    assert!(assert_exit(0, &mut folder.raftq("config check --config f.toml")).contains("valid"));
+    assert!(assert_exit(2, &mut folder.raftq("node --config g.toml")).contains("g.toml"));
     assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
 }
 
 #[test]
-fn ticket_in_a_file_is_neither_spent_nor_shown() {
+fn config_commands_neither_redeem_nor_show_a_ticket() {
     let folder = Folder::with("");
-    ends(0, &mut folder.raftq("cert init --peers 1=127.0.0.1:1,2=127.0.0.1:2 tls"));
-    let ticket = ends(0, &mut folder.raftq("cluster invite 2 --tls tls"));
+    assert_exit(0, &mut folder.raftq("cert init --peers 1=127.0.0.1:1,2=127.0.0.1:2 tls"));
+    let ticket = assert_exit(0, &mut folder.raftq("cluster invite 2 --tls tls"));
     let folder = Folder::with(format!("join = '{}'\ndata = 'data'", ticket.trim()));
-    ends(0, &mut folder.raftq("config check f.toml"));
-    assert!(!ends(0, &mut folder.raftq("config show f.toml")).contains(ticket.trim()));
+    assert_exit(0, &mut folder.raftq("config check f.toml"));
+    assert!(!assert_exit(0, &mut folder.raftq("config show f.toml")).contains(ticket.trim()));
     let before = format!("node --join {} --config g.toml", ticket.trim());
-    assert!(ends(2, &mut folder.raftq(&before)).contains("g.toml: cannot read the config file"));
+    assert!(
+        assert_exit(2, &mut folder.raftq(&before)).contains("g.toml: cannot read the config file")
+    );
     assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
 }
 
 #[test]
-fn file_means_the_same_however_it_was_saved() {
+fn config_file_parses_the_same_in_any_encoding() {
     let plain = format!("{NODE}log-keep = '3MiB'\n");
     let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
-    let show = |bytes: &[u8]| ends(0, &mut Folder::with(bytes).raftq("config show f.toml"));
+    let show = |bytes: &[u8]| assert_exit(0, &mut Folder::with(bytes).raftq("config show f.toml"));
     let expected = show(plain.as_bytes());
     assert!(expected.contains("dätä") && expected.contains("file, line 5"), "{expected}");
     for bytes in [
@@ -148,7 +150,7 @@ fn node_and_worker_run_from_files() {
     let addr = cluster.addr(1);
     let node = Folder::with(NODE.replace("127.0.0.1:1", addr) + "slots = 0\ncommand-env = 'A=b c'");
     let _node = Running::start(&mut node.raftq("--timeout 5s node --config=f.toml --slots 2"));
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "printenv", "A"]).trim(), "b c");
     let echoed = cluster.ok(&["submit", "--wait", "--", "echo", "node", "--config", "x"]);
     assert_eq!(echoed.trim(), "node --config x");
@@ -172,36 +174,36 @@ fn p2_p3_node_without_a_leader_is_ready_healthy_and_feeds_the_watchdog() {
     let (cluster, manager) = (stopped(3), Manager::new());
     let health = || cluster.raftq(&["--addrs", cluster.addr(1), "health"]).status.code();
     let mut node = manager.start(&mut cluster.node_command(1));
-    manager.hears("READY=1");
+    manager.wait_for_message("READY=1");
     assert_eq!(health(), Some(0));
     assert_eq!(metric(&cluster, 1, "raftq_ready"), Some(0), "the port is open, and nobody leads");
-    manager.hears("WATCHDOG=1");
-    manager.hears("WATCHDOG=1");
+    manager.wait_for_message("WATCHDOG=1");
+    manager.wait_for_message("WATCHDOG=1");
     assert_eq!(health(), Some(0));
     kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
-    manager.hears("STOPPING=1");
+    manager.wait_for_message("STOPPING=1");
     drop(manager);
     assert_eq!(node.0.wait().unwrap().code(), Some(0));
     assert_eq!(health(), Some(1));
 }
 
 #[test]
-fn p2_p4_slow_start_asks_for_time_and_a_failed_one_says_why() {
+fn p2_p4_slow_start_extends_the_timeout_and_a_failed_start_reports_why() {
     let (folder, manager) = (Folder::with(NODE), Manager::new());
     // Reading a FIFO blocks until the test writes to it.
     let slow = folder.0.join("ca.crt");
-    ends(0, Command::new("mkfifo").arg(&slow));
+    assert_exit(0, Command::new("mkfifo").arg(&slow));
     let mut node = manager.start(&mut folder.raftq("node --config f.toml --tls ."));
     for _ in 0..3 {
         assert!(manager.next().starts_with("EXTEND_TIMEOUT_USEC="));
     }
     fs::write(slow, "").unwrap();
-    assert!(manager.hears("STATUS=").contains("node.crt"));
+    assert!(manager.wait_for_message("STATUS=").contains("node.crt"));
     assert_eq!(node.0.wait().unwrap().code(), Some(1));
 }
 
 #[test]
-fn p6_commands_inherit_neither_the_manager_nor_the_token() {
+fn p6_commands_inherit_neither_systemd_variables_nor_the_token() {
     let cluster = stopped(1);
     let private =
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE"];
@@ -209,14 +211,14 @@ fn p6_commands_inherit_neither_the_manager_nor_the_token() {
     let mut node = cluster.node_command(1);
     node.arg("--inherit-env").env("KEPT", "1").envs(private.map(|name| (name, &nowhere)));
     let _node = Running::start(&mut node);
-    cluster.wait_whole();
+    cluster.wait_connected();
     let line =
         [&["submit", "--wait", "--", "sh", "-c", "printenv \"$@\"; :", "sh", "KEPT"], &private[..]];
     assert_eq!(cluster.ok(&line.concat()).trim(), "1");
 }
 
 #[test]
-fn sighup_ends_no_node_and_cuts_no_stop_short() {
+fn sighup_neither_stops_a_node_nor_shortens_its_shutdown() {
     for start in [Cluster::start, Cluster::start_encrypted] {
         let mut cluster = start("service", 1, &["--grace", "60s"]);
         cluster.signal(1, "HUP");
@@ -230,7 +232,7 @@ fn sighup_ends_no_node_and_cuts_no_stop_short() {
         until("the stop", || cluster.log(1).contains("stopping gracefully").then_some(()));
         cluster.signal(1, "HUP");
         fs::write(dir.join("open"), "").unwrap();
-        assert_eq!(cluster.wait_end(1), Some(0));
+        assert_eq!(cluster.wait_exit(1), Some(0));
         assert!(dir.join("ended").exists());
     }
 }
@@ -238,10 +240,11 @@ fn sighup_ends_no_node_and_cuts_no_stop_short() {
 #[test]
 fn every_subcommand_has_a_man_page_and_completion() {
     let folder = Folder::with("");
-    ends(0, &mut folder.raftq("man pages"));
-    fs::write(folder.0.join("bash"), ends(0, &mut folder.raftq("completions bash"))).unwrap();
+    assert_exit(0, &mut folder.raftq("man pages"));
+    fs::write(folder.0.join("bash"), assert_exit(0, &mut folder.raftq("completions bash")))
+        .unwrap();
     let tab = ". ./bash; COMP_WORDS=(raftq ''); COMP_CWORD=1; _raftq raftq '' raftq; echo ${COMPREPLY[*]}";
-    let offered = ends(0, Command::new("bash").args(["-c", tab]).current_dir(&folder.0));
+    let offered = assert_exit(0, Command::new("bash").args(["-c", tab]).current_dir(&folder.0));
     for verb in Cli::command().get_subcommands() {
         let (name, is_public) = (verb.get_name(), !verb.is_hide_set());
         assert_eq!(folder.0.join(format!("pages/raftq-{name}.1")).exists(), is_public, "{name}");
@@ -281,7 +284,7 @@ fn every_metric_of_alerts_and_dashboard_exists_with_and_without_a_token() {
 }
 
 #[test]
-fn leader_measures_members_and_queues() {
+fn leader_exports_member_and_queue_metrics() {
     let mut cluster = Cluster::start("service", 3, &["--slots", "0"]);
     let lost = cluster.leader() % 3 + 1;
     cluster.kill(lost);
@@ -303,7 +306,7 @@ fn leader_measures_members_and_queues() {
 
 /// If log replay restored a counter, monitoring would count every past event again.
 #[test]
-fn counters_begin_at_zero_and_count_an_event_on_one_node() {
+fn counters_start_at_zero_and_count_each_event_on_one_node() {
     let mut cluster = Cluster::start("counters", 3, &["--slots", "0"]);
     let fired = |cluster: &Cluster| -> usize {
         let value = |page: String| {
@@ -322,7 +325,7 @@ fn counters_begin_at_zero_and_count_an_event_on_one_node() {
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     cluster.ok(&["cluster", "ready", "--wait", "--timeout", "60s"]);
     // A quorum can be ready before the third node listens.
-    cluster.wait_whole();
+    cluster.wait_connected();
     assert_eq!(fired(&cluster), 0);
 }
 
@@ -333,7 +336,7 @@ fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
     let mut node = Logged::start(cluster.node_command(1).arg("--tls").arg(&dir), cluster.dir());
     node.wait_for("waiting up to 120 s to start: --tls");
     node.signal(Signal::TERM);
-    assert_eq!(node.wait_end().signal(), Some(Signal::TERM.as_raw()));
+    assert_eq!(node.wait_exit().signal(), Some(Signal::TERM.as_raw()));
 
     let mut node = cluster.node_command(1);
     let mut node = Logged::start(node.arg("--command-dir").arg(&dir), cluster.dir());
@@ -346,7 +349,7 @@ fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
 
 /// GNU `timeout` sends SIGTERM to its child, and immediately afterwards to its process group.
 #[test]
-fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
+fn double_sigterm_counts_once_and_a_later_one_exits_immediately() {
     for is_node in [true, false] {
         let kind = if is_node { "node" } else { "worker" };
         repeat(&format!("stop a {kind} gracefully with a double SIGTERM"), 5, || {
@@ -358,7 +361,7 @@ fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
             process.signal(Signal::TERM);
             let is_prompt = handles_signals_before(process.process.0.id(), deadline);
             fs::write(cluster.dir().join("finish"), "").unwrap();
-            let status = process.wait_end();
+            let status = process.wait_exit();
             if !status.success() && !is_prompt {
                 return Err("the host did not deliver both signals within 50 ms");
             }
@@ -401,7 +404,7 @@ fn running_a_job(is_node: bool) -> (Cluster, Logged) {
     let process = if is_node {
         cluster.kill(1);
         let node = Logged::start(cluster.node_command(1).args(["--grace", "60s"]), cluster.dir());
-        cluster.wait_whole();
+        cluster.wait_connected();
         cluster.ok(&[&["submit", "--"], &job[..]].concat());
         node
     } else {

@@ -15,7 +15,7 @@ use crate::support::gate::{self, Gate};
 use crate::support::harness::{Cluster, until};
 use crate::support::http;
 use crate::support::probe::add_token;
-use crate::support::raw::{Guest, LONG, dial, encoded, opening};
+use crate::support::raw::{LONG, RawConnection, dial, encoded, opening};
 
 const STALL: Duration = Duration::from_millis(5_300);
 
@@ -92,8 +92,8 @@ fn waiting_requests_are_refused(cluster: &Cluster, node: usize) {
         ("silent connection", dial(addr), &pause[..], 0),
     ];
     waiting.iter_mut().for_each(|(_, to, bytes, cut)| to.write_all(&bytes[..*cut]).unwrap());
-    let (mut idle_http, mut idle_frames) = (kept_alive(addr), Guest::client(addr));
-    let (mut frames, mut shell) = (Guest::client(addr), dial(addr));
+    let (mut idle_http, mut idle_frames) = (kept_alive(addr), RawConnection::client(addr));
+    let (mut frames, mut shell) = (RawConnection::client(addr), dial(addr));
     // More than the node reads in one turn.
     let pauses: Vec<u8> = (1..=600).flat_map(pause_in_frame).collect();
     frames.stream.write_all(&pauses[..9]).unwrap();
@@ -136,19 +136,19 @@ fn waiting_requests_are_refused(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn leader_refuses_what_waited() {
+fn leader_rejects_requests_queued_during_a_stall() {
     let cluster = Cluster::start("stall-l", 3, &["--slots", "0"]);
     waiting_requests_are_refused(&cluster, cluster.leader());
 }
 
 #[test]
-fn follower_refuses_what_waited() {
+fn follower_rejects_requests_queued_during_a_stall() {
     let cluster = Cluster::start("stall-f", 3, &["--slots", "0"]);
     waiting_requests_are_refused(&cluster, cluster.leader() % 3 + 1);
 }
 
 #[test]
-fn single_node_refuses_what_waited_and_its_leased_job_keeps_running() {
+fn single_node_rejects_stalled_requests_and_keeps_its_leased_job() {
     let cluster = Cluster::start("stall-1", 1, &[]);
     let gate = Gate::new(&cluster, "gate");
     let id = gate::submit(&cluster, &["--lease", "2m"], &gate.shell());

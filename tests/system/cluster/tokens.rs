@@ -37,7 +37,7 @@ fn keep_alive(client: Client, heartbeat: Request) -> Sender<()> {
 }
 
 #[test]
-fn job_of_another_queue_is_read_like_an_unknown_job() {
+fn job_outside_the_token_scope_reads_as_not_found() {
     let cluster = Cluster::start("hidden jobs", 1, &["--slots", "0"]);
     let token = add_token(&cluster, "mail", &["--role", "reader", "--queue", "mail"]);
     let client = Client::builder().seeds([cluster.addr(1)]).token(token.clone()).build().unwrap();
@@ -161,7 +161,7 @@ fn unix_socket_serves_the_same_protocols() {
     cluster.kill(1);
     assert!(path.exists());
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
     until("it answers again", is_answered);
     assert_eq!(cluster.stop(1), Some(0));
     assert!(!path.exists());

@@ -11,15 +11,15 @@ use raftq::client::job::Job;
 
 use crate::support::binary::raftq_binary;
 use crate::support::certificates::Process;
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 
 /// A `raftq watch` process and its output.
-struct Watching {
+struct WatchProcess {
     child: Child,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
 }
 
-impl Watching {
+impl WatchProcess {
     fn begin(addr: &str, from: &str) -> Self {
         let mut child = Command::new(raftq_binary())
             .args(["--addrs", addr, "--json", "watch", "--from", from])
@@ -38,7 +38,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchProcess {
     fn drop(&mut self) {
         // The process may already have exited.
         self.child.kill().ok();
@@ -52,12 +52,12 @@ fn position(line: &str) -> String {
 }
 
 #[test]
-fn a_watch_of_a_node_that_is_killed_goes_on_elsewhere_without_gap_or_repetition() {
+fn watch_resumes_on_another_node_without_gaps_or_duplicates() {
     let mut cluster = Cluster::start("watch", 3, &[]);
     let stop = Arc::new(AtomicBool::new(false));
     let (addrs, stopped) = (cluster.addrs(), Arc::clone(&stop));
     let load = std::thread::spawn(move || {
-        let client = Client::builder().seeds(addrs.split(',')).request_timeout(PATIENCE);
+        let client = Client::builder().seeds(addrs.split(',')).request_timeout(WAIT_TIMEOUT);
         let client = client.build().unwrap();
         let mut count = 0;
         while !stopped.load(Ordering::Relaxed) {
@@ -73,20 +73,20 @@ fn a_watch_of_a_node_that_is_killed_goes_on_elsewhere_without_gap_or_repetition(
     let mut ids = cluster.ids();
     ids.sort_by_key(|id| *id == leader);
     for id in ids {
-        let mut watching = Watching::begin(cluster.addr(id), &from);
+        let mut watching = WatchProcess::begin(cluster.addr(id), &from);
         all.extend(watching.read(150));
         cluster.kill(id);
         drop(watching);
         from = position(all.last().unwrap());
         cluster.spawn(id);
-        cluster.wait_whole();
+        cluster.wait_connected();
     }
     stop.store(true, Ordering::Relaxed);
     let submitted: usize = load.join().unwrap();
     assert!(submitted > 20, "{submitted}");
     // Read the whole history again from one follower.
     let first: usize = cluster.ids().into_iter().find(|id| *id != cluster.leader()).unwrap();
-    let whole = Watching::begin(cluster.addr(first), &position(&all[0])).read(all.len() - 1);
+    let whole = WatchProcess::begin(cluster.addr(first), &position(&all[0])).read(all.len() - 1);
     assert_eq!(all[1..], whole, "the parts are not the whole");
 }
 

@@ -106,7 +106,7 @@ fn worker_token_reads_the_elements_for_a_payload_job() {
 }
 
 #[test]
-fn mixed_inputs_name_the_command_for_an_array() {
+fn inputs_with_an_array_suggest_the_command_for_its_elements() {
     let cluster = Cluster::start("array mixed", 1, &[]);
     let array = submit(&cluster, &["--array", "1-2"], "echo {index}");
     let plain = submit(&cluster, &[], "echo plain");

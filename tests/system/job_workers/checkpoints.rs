@@ -37,7 +37,7 @@ const RESUMES: &str = r#"
     echo "$first, $rows rows""#;
 
 #[test]
-fn retry_resumes_and_restart_does_not() {
+fn retry_keeps_checkpoints_and_restart_discards_them() {
     let cluster = Cluster::start("steps", 3, &[]);
     let [resumed, restarted] = [(); 2].map(|()| script(&cluster, &[], RESUMES));
     for id in [&resumed, &restarted] {
@@ -62,7 +62,7 @@ fn a_command_of_an_external_worker_saves_with_its_job_token() {
 }
 
 #[test]
-fn misuse_fails_the_job_without_a_retry() {
+fn step_misuse_fails_the_job_without_a_retry() {
     let cluster = Cluster::start("steps misuse", 1, &[]);
     for (text, error) in [
         ("for i in 1 2; do raftq step same -- true; done", "\"same\" is used twice"),
@@ -82,7 +82,7 @@ fn misuse_fails_the_job_without_a_retry() {
 }
 
 #[test]
-fn a_step_that_is_told_to_stop_is_not_saved() {
+fn signalled_step_is_not_saved() {
     let cluster = Cluster::start("steps signal", 1, &[]);
     let text = "raftq step stopped -- sh -c 'kill -TERM $PPID; sleep 0.2; echo partial' || echo $?";
     let id = script(&cluster, &[], text);
@@ -201,7 +201,7 @@ fn a_script_cleans_up_although_its_step_cannot_be_saved() {
 }
 
 #[test]
-fn a_step_has_kill_after_to_outlive_its_failed_script() {
+fn background_step_gets_kill_after_when_its_script_fails() {
     let cluster = Cluster::start("steps background", 1, &[]);
     let seconds = LINGER.as_secs() + 2;
     let text = format!("sleep 600 & raftq step slow -- sleep {seconds} & exit 3");

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::http;
 use crate::support::probe::add_token;
 use crate::support::repeat::repeat;
@@ -107,7 +107,7 @@ pub(super) fn workers(cluster: &Cluster) -> Vec<Value> {
 /// Sends one request to one node, and returns the response or the error code.
 pub(super) fn ask(addr: &str, token: &str, request: Request) -> Result<Reply, Code> {
     let client = Client::builder().seeds([addr]).token(token).build().unwrap();
-    let options = CallOptions::timeout(PATIENCE).node(addr);
+    let options = CallOptions::timeout(WAIT_TIMEOUT).node(addr);
     let reply = async_std::task::block_on(client.call(request, options));
     reply.map_err(|error| error.refusal().unwrap_or_else(|| panic!("{error}")).code)
 }
@@ -321,7 +321,7 @@ fn worker_and_command_survive_a_restart_of_all_nodes() {
     cluster.ids().into_iter().for_each(|node| cluster.kill(node));
     worker.wait_for("no leader acknowledged");
     cluster.ids().into_iter().for_each(|node| cluster.spawn(node));
-    cluster.wait_whole();
+    cluster.wait_connected();
     wait_for_output(&cluster, &job, &format!("{fence}\n"));
     gate.open();
     assert_eq!(result(&cluster, &job), format!("{fence}\ndone\n"));

@@ -9,7 +9,7 @@ use raftq::types::{Fence, Incarnation};
 use raftq::worker::clock::Moment;
 use rustix::process::{Signal, kill_process};
 
-use super::world::{GRACE, Mood, State, World, lives};
+use super::world::{Behaviour, GRACE, State, World, is_alive};
 use crate::support::repeat::repeat;
 use crate::support::watchdog::Watchdog;
 
@@ -27,17 +27,17 @@ fn guard_death_loses_the_worker_and_kills_commands() {
     let mut alive = false;
     world.until("it registers anew", |state| {
         let again = state.registrations.len() >= 2;
-        alive |= again && (lives(pid) || lives(child));
+        alive |= again && (is_alive(pid) || is_alive(child));
         again
     });
     assert!(!alive, "it registers anew only when its processes are gone");
-    world.begins_as_new(2, former, None);
+    world.assert_reregisters(2, former, None);
     assert_eq!(world.leader.state().released(), [0; 0], "a job that was begun is not given back");
 }
 
 #[test]
 fn killing_the_guard_costs_an_attempt_and_backs_off() {
-    let world = World::with_noted_guards("patricide");
+    let world = World::with_recorded_guard_starts("patricide");
     let takes_jobs = |of: Incarnation| {
         world.until("the start takes jobs", |state| {
             state.heartbeats.last().is_some_and(|beat| beat.1 == of && !beat.2)
@@ -76,13 +76,13 @@ fn killing_the_guard_costs_an_attempt_and_backs_off() {
 #[test]
 fn finished_work_is_reported_first_after_guard_death() {
     let world = World::new("beforehand", 2, GRACE);
-    world.leader.state().update = Mood::Fails;
+    world.leader.state().update = Behaviour::Fails;
     world.begin(1, "echo done");
     world.until("the end is known", |state| !state.updates.is_empty());
     world.begin(2, "kill -9 $PPID; sleep 600");
     world.until("a new start", |_| world.worker().incarnation() > Incarnation(1));
     world.leader.state().said.clear();
-    world.leader.state().update = Mood::Answers;
+    world.leader.state().update = Behaviour::Answers;
     world.until("it registers anew", |state| state.registrations.len() == 2);
     let state = world.leader.state();
     let place = |word: &str| state.said.iter().position(|said| said.starts_with(word));
@@ -103,12 +103,12 @@ fn guard_death_during_stop_skips_deregistration() {
     world.touch("go");
     let report = task::block_on(stopping);
     assert_eq!(report, (0, 1));
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
     assert!(world.leader.state().releases.iter().all(|release| !release.leaving));
 }
 
 #[test]
-fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
+fn frozen_guard_with_a_pending_kill_is_replaced_promptly() {
     repeat("replace a frozen guard", 3, replace_frozen_guard);
 }
 
@@ -128,7 +128,7 @@ fn replace_frozen_guard() -> Result<(), String> {
     let excess = took.saturating_sub(Duration::from_millis(2900));
     watchdog.assert(is_prompt, excess, &format!("the command ended after {took:?}"))?;
     world.until("the other job is given back", |state| state.released().contains(&1));
-    assert!(!lives(pid) && !lives(guard));
+    assert!(!is_alive(pid) && !is_alive(guard));
 
     // The job runs again and the next guard freezes too. This time the job loses an attempt.
     let again = world.assignment(1, "echo $PPID > next; exec sleep 600");
@@ -142,12 +142,12 @@ fn replace_frozen_guard() -> Result<(), String> {
     let mut released = world.leader.state().released();
     released.retain(|fence| ![2, 4].contains(fence));
     assert_eq!(released, [1]);
-    world.begins_as_new(5, former, None);
+    world.assert_reregisters(5, former, None);
     Ok(())
 }
 
 #[test]
-fn guard_frozen_with_nothing_to_end_is_given_time_and_then_replaced() {
+fn frozen_guard_without_a_pending_kill_is_replaced_after_a_delay() {
     let world = World::new("dazed", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $PPID > guard; echo $$ > pid; exec sleep 600");
@@ -168,10 +168,10 @@ fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
     let world = World::new("numb", 1, GRACE);
     world.begin(1, "echo $PPID > guard; echo $$ > pid; exec sleep 600");
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
-    world.until("a heartbeat", State::newest_beats);
+    world.until("a heartbeat", State::newest_incarnation_has_heartbeat);
     let answered = {
         let mut state = world.leader.state();
-        (state.register, state.heartbeat) = (Mood::Silent, Mood::Silent);
+        (state.register, state.heartbeat) = (Behaviour::Silent, Behaviour::Silent);
         state.heartbeats.last().unwrap().0
     };
     // Freeze the guard so late that the worker notices only after the lease has expired.
@@ -181,7 +181,7 @@ fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
     world.gone(pid);
     let outlived = Moment::now().since(answered.after(Duration::from_secs(3)));
     assert!(outlived < Duration::from_secs(3), "{outlived:?}");
-    world.leader.state().register = Mood::Answers;
+    world.leader.state().register = Behaviour::Answers;
     world.until("it registers anew", |state| state.registrations.len() >= 2);
     let state = world.leader.state();
     let former = state.registrations[0].incarnation;
@@ -189,12 +189,12 @@ fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
 }
 
 #[test]
-fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() {
+fn stop_with_a_frozen_guard_is_bounded_and_leaves_no_process() {
     repeat("freeze the guard between SIGTERM and SIGKILL", 5, stop_with_a_frozen_guard);
 }
 
 fn stop_with_a_frozen_guard() -> Result<(), String> {
-    let mut world = World::without_notes("petrified", Duration::from_millis(100));
+    let mut world = World::without_saved_reports("petrified", Duration::from_millis(100));
     world.begin(
         1,
         "trap 'echo 1 > asked' TERM; echo $PPID > guard; echo $$ > pid; while :; do sleep 0.05; done",
@@ -202,7 +202,7 @@ fn stop_with_a_frozen_guard() -> Result<(), String> {
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
     let start = Moment::now();
     let stopping = world.stopping();
-    world.until("the command is signalled", |_| !world.file("asked").is_empty() || !lives(pid));
+    world.until("the command is signalled", |_| !world.file("asked").is_empty() || !is_alive(pid));
     let frozen = kill_process(guard, Signal::STOP);
     // SIGKILL is due after 0.5 s, and the guard may exit after that.
     let took = Moment::now().since(start);
@@ -216,7 +216,7 @@ fn stop_with_a_frozen_guard() -> Result<(), String> {
     let mut alive = false;
     world.until("it leaves", |state| {
         let left = state.releases.iter().any(|release| release.leaving);
-        alive |= left && (lives(pid) || lives(guard));
+        alive |= left && (is_alive(pid) || is_alive(guard));
         left
     });
     assert!(!alive, "it leaves only when its commands are gone");
@@ -229,7 +229,7 @@ fn stop_with_a_frozen_guard() -> Result<(), String> {
 
 #[test]
 fn stop_with_a_frozen_idle_guard_leaves_no_guard() {
-    let mut world = World::without_notes("statue", GRACE);
+    let mut world = World::without_saved_reports("statue", GRACE);
     world.begin(1, "echo $PPID > guard");
     let guard = world.pid_in("guard");
     world.reported(1);
@@ -237,5 +237,5 @@ fn stop_with_a_frozen_idle_guard_leaves_no_guard() {
     let start = Moment::now();
     world.stop();
     assert!(Moment::now().since(start) < Duration::from_secs(7));
-    assert!(!lives(guard));
+    assert!(!is_alive(guard));
 }

@@ -118,7 +118,7 @@ fn output_of_a_dead_worker_is_reported_as_missing() {
 }
 
 #[test]
-fn oldest_output_is_dropped_and_the_reader_is_told() {
+fn oldest_output_is_dropped_and_the_loss_is_reported() {
     let cluster = Cluster::start("full output bound", 1, &["--output-keep", "1MiB"]);
     let id = finished(&cluster, &[], "seq 1000000");
     let sizes = files(&cluster.data(1).join("output")).into_iter().map(|it| it.metadata().unwrap());

@@ -15,7 +15,7 @@ use raftq::worker::guard::KILL_GRACE;
 use raftq::worker::guard_protocol::{Event, Order, write_frame};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
+use super::guard_fixture::{Guard, LONG, WAIT_TIMEOUT, is_alive, plain, text, until, wait_gone};
 use crate::support::binary::raftq_binary;
 
 #[test]
@@ -41,7 +41,7 @@ fn timed_out_command_is_terminated_and_fails() {
 
 /// Exit code 75 normally requests a retry, but not when the command is being terminated.
 #[test]
-fn exit_75_after_timeout_does_not_defer() {
+fn exit_75_after_a_timeout_does_not_postpone_the_job() {
     let mut guard = Guard::new("timeout-75");
     guard.lease(LONG);
     let script = "trap 'exit 75' TERM; while :; do sleep 0.05; done";
@@ -61,7 +61,7 @@ fn command_that_prints_completes_with_its_output() {
 }
 
 #[test]
-fn command_that_exits_three_fails_with_its_code() {
+fn nonzero_exit_fails_with_its_code() {
     let verdict = Guard::new("three").run(&["sh", "-c", "exit 3"]);
     assert_eq!((verdict.completed, verdict.exit_code), (false, Some(3)));
     assert_eq!(verdict.error.as_deref(), Some("exited with code 3"));
@@ -87,7 +87,7 @@ fn shell_line_is_distinguished_from_a_program() {
 }
 
 #[test]
-fn command_with_a_word_too_long_for_the_system_fails_with_a_short_reason() {
+fn overlong_program_name_fails_with_a_short_error() {
     let word = "x".repeat(1 << 20);
     let verdict = Guard::new("long").run(&[&word]);
     let error = verdict.error.unwrap();
@@ -116,7 +116,7 @@ fn command_killed_by_a_signal_fails_with_its_name() {
 }
 
 #[test]
-fn output_over_the_limit_keeps_both_ends_and_is_marked_cut() {
+fn oversized_output_keeps_head_and_tail_and_is_marked_truncated() {
     let script = "i=0; while [ $i -lt 3000 ]; do echo line-$i; i=$((i+1)); done";
     let verdict = Guard::new("cut").run(&["sh", "-c", script]);
     assert!(verdict.output.len() <= OUTPUT_BYTES_MAX);
@@ -126,14 +126,14 @@ fn output_over_the_limit_keeps_both_ends_and_is_marked_cut() {
 }
 
 #[test]
-fn output_and_errors_come_together_in_order() {
+fn stdout_and_stderr_are_interleaved_in_order() {
     let script = "echo one; echo two >&2; echo three; cat";
     let verdict = Guard::new("both").run(&["sh", "-c", script]);
     assert_eq!(text(&verdict), "one\ntwo\nthree\n");
 }
 
 #[test]
-fn environment_holds_the_job_and_what_the_node_had() {
+fn environment_has_job_and_inherited_variables() {
     let script = "echo $RAFTQ_JOB_ID $RAFTQ_ATTEMPT $RAFTQ_FENCE $RAFTQ_TEST_INHERITED";
     let verdict = Guard::new("env").run(&["sh", "-c", script]);
     assert_eq!(text(&verdict), format!("{} 2 1 from the node\n", JobId([7; 16])));
@@ -164,7 +164,7 @@ fn command_has_no_terminal() {
 }
 
 #[test]
-fn hundred_commands_at_once_all_end() {
+fn hundred_concurrent_commands_all_finish() {
     let mut guard = Guard::new("hundred");
     guard.lease(LONG);
     for fence in 1..=100 {
@@ -173,7 +173,7 @@ fn hundred_commands_at_once_all_end() {
     let mut ended = Vec::new();
     while ended.len() < 100 {
         if let Event::Ended { fence, verdict, taken: false } =
-            guard.events.recv_timeout(PATIENCE).unwrap()
+            guard.events.recv_timeout(WAIT_TIMEOUT).unwrap()
         {
             assert_eq!(text(&verdict), format!("{fence}\n"));
             assert_eq!(verdict.completed, fence.0 % 2 == 0);
@@ -185,17 +185,17 @@ fn hundred_commands_at_once_all_end() {
 }
 
 #[test]
-fn background_child_that_holds_the_pipe_is_ended_with_its_command() {
+fn background_child_holding_the_pipe_is_killed_with_its_command() {
     let mut guard = Guard::new("background");
     guard.lease(LONG);
     guard.shell(1, "sleep 600 & echo $! > child; echo done");
     let (verdict, taken) = guard.ended(1);
     assert_eq!((text(&verdict), verdict.exit_code, taken), ("done\n", Some(0), false));
-    gone(guard.pid_in("child"));
+    wait_gone(guard.pid_in("child"));
 }
 
 #[test]
-fn background_child_without_the_environment_is_ended_with_its_command() {
+fn background_child_with_a_cleared_environment_is_killed_with_its_command() {
     let mut guard = Guard::new("bare");
     guard.lease(LONG);
     // While another command runs, only the process group identifies the child's owner.
@@ -203,12 +203,12 @@ fn background_child_without_the_environment_is_ended_with_its_command() {
     let other = guard.pid_in("other");
     guard.shell(1, "env -i sleep 600 & echo $! > child; echo done");
     assert_eq!(text(&guard.ended(1).0), "done\n");
-    gone(guard.pid_in("child"));
-    assert!(lives(other));
+    wait_gone(guard.pid_in("child"));
+    assert!(is_alive(other));
 }
 
 #[test]
-fn child_in_a_session_of_its_own_is_ended_with_its_command() {
+fn child_in_its_own_session_is_killed_with_its_command() {
     let mut guard = Guard::new("session");
     guard.lease(LONG);
     guard.shell(
@@ -217,7 +217,7 @@ fn child_in_a_session_of_its_own_is_ended_with_its_command() {
     );
     let (verdict, _) = guard.ended(1);
     assert_eq!(verdict.exit_code, Some(0));
-    gone(guard.pid_in("child"));
+    wait_gone(guard.pid_in("child"));
 }
 
 #[test]
@@ -233,14 +233,14 @@ fn child_of_another_command_is_left_alone() {
     // Longer than the interval at which the guard looks for orphans.
     guard.start(4, &["sleep", "1.2"]);
     assert!(guard.ended(4).0.completed);
-    assert!(lives(child));
+    assert!(is_alive(child));
     guard.order(&Order::Kill { fence: Fence(1), grace: KILL_GRACE });
     assert!(guard.ended(1).1);
-    gone(child);
+    wait_gone(child);
 }
 
 #[test]
-fn order_to_kill_gives_a_command_time_to_tidy_up() {
+fn kill_order_allows_time_for_cleanup() {
     let mut guard = Guard::new("kind");
     guard.lease(LONG);
     guard.shell(
@@ -283,11 +283,11 @@ fn command_ignoring_sigterm_is_killed_after_grace() {
     let (verdict, taken) = guard.ended(1);
     assert!(taken && verdict.exit_code.is_none());
     assert!(Moment::now().since(start) >= grace - Duration::from_millis(1));
-    gone(pid);
+    wait_gone(pid);
 }
 
 #[test]
-fn order_to_kill_all_ends_every_command_at_once() {
+fn kill_all_stops_every_command_immediately() {
     let mut guard = Guard::new("all");
     guard.lease(LONG);
     for fence in 1..=3 {
@@ -297,19 +297,19 @@ fn order_to_kill_all_ends_every_command_at_once() {
     guard.order(&Order::KillAll);
     let mut taken = 0;
     while taken < 3 {
-        if let Event::Ended { taken: true, .. } = guard.events.recv_timeout(PATIENCE).unwrap() {
+        if let Event::Ended { taken: true, .. } = guard.events.recv_timeout(WAIT_TIMEOUT).unwrap() {
             taken += 1;
         }
     }
     for fence in 1..=3 {
-        gone(guard.pid_in(&format!("pid{fence}")));
+        wait_gone(guard.pid_in(&format!("pid{fence}")));
     }
     guard.start(9, &["echo", "on it goes"]);
     assert!(guard.ended(9).0.completed, "the lease still holds");
 }
 
 #[test]
-fn start_without_a_lease_is_refused() {
+fn start_without_a_lease_is_rejected() {
     let mut guard = Guard::new("unleased");
     guard.start(1, &["echo", "hello"]);
     let (verdict, taken) = guard.ended(1);
@@ -318,7 +318,7 @@ fn start_without_a_lease_is_refused() {
 }
 
 #[test]
-fn expired_lease_is_invalid() {
+fn start_with_an_expired_lease_is_rejected() {
     let mut guard = Guard::new("past");
     guard.order(&Order::Lease { until: Moment(1) });
     guard.start(1, &["echo", "hello"]);
@@ -326,7 +326,7 @@ fn expired_lease_is_invalid() {
 }
 
 #[test]
-fn lease_that_runs_out_ends_every_command_and_the_next_one_begins_again() {
+fn expired_lease_kills_all_commands_and_blocks_starts_until_renewed() {
     let mut guard = Guard::new("expiry");
     let until = Moment::now().after(Duration::from_secs(3));
     guard.order(&Order::Lease { until });
@@ -336,8 +336,8 @@ fn lease_that_runs_out_ends_every_command_and_the_next_one_begins_again() {
     assert!(taken);
     assert_eq!(verdict.error.as_deref(), Some("lease lost"));
     assert!(Moment::now() >= until, "ended before the lease did");
-    gone(pid);
-    gone(child);
+    wait_gone(pid);
+    wait_gone(child);
     guard.start(2, &["true"]);
     assert!(guard.ended(2).1, "refused until a lease comes");
     guard.lease(LONG);
@@ -346,7 +346,7 @@ fn lease_that_runs_out_ends_every_command_and_the_next_one_begins_again() {
 }
 
 #[test]
-fn lease_renewed_in_time_ends_nothing() {
+fn renewed_lease_keeps_commands_running() {
     let mut guard = Guard::new("renewed");
     guard.lease(Duration::from_secs(3));
     guard.shell(1, "while [ ! -e go ]; do sleep 0.05; done; echo whole");
@@ -364,11 +364,11 @@ fn guard_acknowledges_leases() {
     let mut guard = Guard::new("answer");
     let until = Moment::now().after(LONG);
     guard.order(&Order::Lease { until });
-    assert_eq!(guard.events.recv_timeout(PATIENCE), Ok(Event::Leased { until }));
+    assert_eq!(guard.events.recv_timeout(WAIT_TIMEOUT), Ok(Event::Leased { until }));
 }
 
 #[test]
-fn fence_ordered_twice_runs_once() {
+fn duplicate_start_order_runs_once() {
     let mut guard = Guard::new("twice");
     guard.lease(LONG);
     let script = "echo $$ >> log; while [ ! -e go ]; do sleep 0.01; done";
@@ -383,7 +383,7 @@ fn fence_ordered_twice_runs_once() {
 }
 
 #[test]
-fn end_of_the_pipe_ends_groups_children_and_escaped_sessions_then_the_guard() {
+fn closed_pipe_kills_all_descendants_and_stops_the_guard() {
     let mut guard = Guard::new("eof");
     guard.lease(LONG);
     guard.shell(
@@ -393,11 +393,11 @@ fn end_of_the_pipe_ends_groups_children_and_escaped_sessions_then_the_guard() {
          env -i setsid sh -c 'echo $$ > bare; sleep 600; :' & wait",
     );
     let pids = ["pid", "child", "session", "bare"].map(|file| guard.pid_in(file));
-    assert!(pids.into_iter().all(lives));
+    assert!(pids.into_iter().all(is_alive));
     guard.orders = None;
     assert_eq!(guard.wait(), Some(0));
     for pid in pids {
-        assert!(!lives(pid), "{pid:?} outlived the guard");
+        assert!(!is_alive(pid), "{pid:?} outlived the guard");
     }
 }
 
@@ -410,23 +410,23 @@ fn stop_kills_and_reports_all_commands() {
     guard.order(&Order::Stop);
     assert!(guard.ended(1).1);
     assert_eq!(guard.wait(), Some(0));
-    assert!(!lives(pid));
-    assert_eq!(guard.events.recv_timeout(PATIENCE), Err(RecvTimeoutError::Disconnected));
+    assert!(!is_alive(pid));
+    assert_eq!(guard.events.recv_timeout(WAIT_TIMEOUT), Err(RecvTimeoutError::Disconnected));
 }
 
 #[test]
-fn node_killed_takes_its_commands_with_it() {
+fn commands_die_with_their_node() {
     let mut guard = Guard::with_node("killed");
     guard.lease(LONG);
     guard.shell(1, "echo $$ > pid; exec sleep 600");
     let pid = guard.pid_in("pid");
     guard.node.as_mut().unwrap().kill().unwrap();
     assert_eq!(guard.wait(), Some(0));
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
 }
 
 #[test]
-fn node_frozen_loses_its_commands_and_what_it_ordered_before_it_woke() {
+fn frozen_node_loses_its_commands_and_its_stale_orders() {
     let mut guard = Guard::with_node("frozen");
     guard.lease(Duration::from_secs(3));
     guard.shell(1, "echo $$ > pid; exec sleep 600");
@@ -437,14 +437,14 @@ fn node_frozen_loses_its_commands_and_what_it_ordered_before_it_woke() {
     guard.lease(Duration::from_millis(300));
     guard.start(2, &["echo", "too late"]);
     assert_eq!(guard.ended(1).0.error.as_deref(), Some("lease lost"));
-    gone(pid);
+    wait_gone(pid);
     kill_process(node, Signal::CONT).unwrap();
     let (verdict, taken) = guard.ended(2);
     assert!(taken && verdict.output.is_empty());
 }
 
 #[test]
-fn guard_frozen_with_its_node_starts_nothing_on_an_order_older_than_its_sleep() {
+fn resumed_guard_starts_nothing_after_its_lease_expired() {
     let mut guard = Guard::new("asleep");
     let end = Moment::now().after(Duration::from_secs(3));
     guard.order(&Order::Lease { until: end });
@@ -453,10 +453,10 @@ fn guard_frozen_with_its_node_starts_nothing_on_an_order_older_than_its_sleep() 
     kill_process(Pid::from_child(&guard.child), Signal::STOP).unwrap();
     guard.shell(2, "echo ran > ran");
     until("the lease is over", || Moment::now() > end);
-    assert!(lives(pid), "nobody ends it while its guard stands still");
+    assert!(is_alive(pid), "nobody ends it while its guard stands still");
     kill_process(Pid::from_child(&guard.child), Signal::CONT).unwrap();
     assert!(guard.ended(2).1);
-    gone(pid);
+    wait_gone(pid);
     assert!(!guard.folder.join("ran").exists());
 }
 
@@ -471,7 +471,7 @@ fn guard_signals_are_reported_before_resulting_exits() {
     kill_process(pid, Signal::TERM).unwrap();
     let mut told = Vec::new();
     while told.len() < 2 {
-        match guard.events.recv_timeout(PATIENCE).unwrap() {
+        match guard.events.recv_timeout(WAIT_TIMEOUT).unwrap() {
             Event::Signalled => told.push("signalled"),
             Event::Ended { .. } => told.push("ended"),
             Event::Started { .. }
@@ -484,7 +484,7 @@ fn guard_signals_are_reported_before_resulting_exits() {
 }
 
 #[test]
-fn signals_to_the_guard_end_neither_it_nor_its_commands() {
+fn guard_and_commands_survive_signals_to_the_guard() {
     let mut guard = Guard::new("signals");
     guard.lease(LONG);
     guard.shell(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
@@ -497,7 +497,7 @@ fn signals_to_the_guard_end_neither_it_nor_its_commands() {
 }
 
 #[test]
-fn noise_on_the_pipe_ends_the_guard_with_a_fault() {
+fn garbage_on_the_pipe_makes_the_guard_exit_with_an_error() {
     let mut guard = Guard::new("noise");
     let pipe = guard.orders.as_mut().unwrap();
     pipe.write_all(&[0xff; 64]).unwrap();
@@ -505,7 +505,7 @@ fn noise_on_the_pipe_ends_the_guard_with_a_fault() {
 }
 
 #[test]
-fn node_that_does_not_read_still_has_its_commands_ended() {
+fn lease_expiry_kills_commands_even_if_the_node_stops_reading() {
     // No thread reads this guard's events, so its pipe fills up.
     let folder = std::env::temp_dir().join(format!("raftq-guard-deafnode-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
@@ -527,7 +527,7 @@ fn node_that_does_not_read_still_has_its_commands_ended() {
     let argv = vec!["sh".into(), "-c".into(), script];
     send(&mut orders, &Order::Start(plain(99, argv)));
     let pid = read_pid(&folder.join("pid"));
-    gone(pid);
+    wait_gone(pid);
     assert!(Moment::now() >= until_then);
     drop(orders);
     until("the guard has ended", || child.try_wait().unwrap().is_some());

@@ -17,7 +17,7 @@ use rustix::process::Pid;
 use crate::support::binary::raftq_binary;
 
 /// Timeout for every wait.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A lease that outlives every test.
 pub(crate) const LONG: Duration = Duration::from_secs(600);
@@ -55,21 +55,21 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(name: &str) -> Self {
-        Self::behind(name, None, "")
+        Self::spawn_guard(name, None, "")
     }
 
     /// Starts a guard with a limit of `count` file descriptors.
     pub(crate) fn with_descriptors(name: &str, count: u32) -> Self {
-        Self::behind(name, None, &format!("ulimit -n {count}; "))
+        Self::spawn_guard(name, None, &format!("ulimit -n {count}; "))
     }
 
     /// Starts a guard whose orders pass through a process that can be stopped and killed.
     pub(crate) fn with_node(name: &str) -> Self {
         let node = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        Self::behind(name, Some(node.unwrap()), "")
+        Self::spawn_guard(name, Some(node.unwrap()), "")
     }
 
-    fn behind(name: &str, mut node: Option<Child>, prelude: &str) -> Self {
+    fn spawn_guard(name: &str, mut node: Option<Child>, prelude: &str) -> Self {
         let folder =
             std::env::temp_dir().join(format!("raftq-guard-{name}-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
@@ -129,7 +129,7 @@ impl Guard {
     /// Waits for one command to finish, and discards all other events.
     pub(crate) fn ended(&self, fence: u64) -> (Verdict, bool) {
         loop {
-            match self.events.recv_timeout(PATIENCE).expect("the guard tells every end") {
+            match self.events.recv_timeout(WAIT_TIMEOUT).expect("the guard tells every end") {
                 Event::Ended { fence: Fence(ended), verdict, taken } if ended == fence => {
                     return (verdict, taken);
                 }
@@ -195,19 +195,19 @@ impl Drop for Guard {
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Moment::now();
     while !holds() {
-        assert!(Moment::now().since(start) < PATIENCE, "in vain: {what}");
+        assert!(Moment::now().since(start) < WAIT_TIMEOUT, "in vain: {what}");
         thread::sleep(Duration::from_millis(2));
     }
 }
 
 /// Returns `false` for a zombie (state `Z`), also while its parent is reaping it (state `X`).
-pub(crate) fn lives(pid: Pid) -> bool {
+pub(crate) fn is_alive(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
 }
 
-pub(crate) fn gone(pid: Pid) {
-    until(&format!("{pid:?} is gone"), || !lives(pid));
+pub(crate) fn wait_gone(pid: Pid) {
+    until(&format!("{pid:?} is gone"), || !is_alive(pid));
 }
 
 pub(crate) fn text(verdict: &Verdict) -> &str {

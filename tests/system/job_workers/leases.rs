@@ -10,11 +10,12 @@ use raftq::{Client, Context, Worker};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::guard_fixture::lives;
+use super::guard_fixture::is_alive;
 use crate::support::harness::{Cluster, quoted, until};
 
 /// Records each start, and runs until the file `go` exists.
-const PATIENT: &str = "echo $$ >> pids; echo $PPID > guard; until [ -e go ]; do sleep 0.1; done";
+const RUN_UNTIL_GO: &str =
+    "echo $$ >> pids; echo $PPID > guard; until [ -e go ]; do sleep 0.1; done";
 
 /// Submits a shell script that runs in the cluster's directory, and returns the job's id.
 fn submit(cluster: &Cluster, options: &[&str], script: &str) -> String {
@@ -47,7 +48,7 @@ fn until_logs(cluster: &Cluster, id: &str, text: &str) {
     });
 }
 
-/// Lets a [`PATIENT`] job finish, and checks that it ran only once.
+/// Lets a [`RUN_UNTIL_GO`] job finish, and checks that it ran only once.
 fn finish_once(cluster: &Cluster, id: &str) {
     fs::write(cluster.dir().join("go"), "").unwrap();
     assert_eq!(until_status(cluster, id, "completed")["attempt"], 1);
@@ -85,14 +86,14 @@ fn canary(cluster: &Cluster) -> Pid {
 #[test]
 fn leased_command_survives_a_frozen_node() {
     let cluster = Cluster::start("lease frozen node", 1, &["--slots", "2"]);
-    let script = format!("(setsid sh -c 'echo $$ > helper; exec sleep 600' &); {PATIENT}");
+    let script = format!("(setsid sh -c 'echo $$ > helper; exec sleep 600' &); {RUN_UNTIL_GO}");
     let id = submit(&cluster, &["--lease", "5m"], &script);
     let (helper, canary) = (pid_in(&cluster, "helper"), canary(&cluster));
     let frozen = Frozen::new(&[node(&cluster, 1)]);
-    until("the ordinary command is killed", || (!lives(canary)).then_some(()));
+    until("the ordinary command is killed", || (!is_alive(canary)).then_some(()));
     drop(frozen);
     lines(&cluster, "canary", 2);
-    assert!(lives(helper), "a leased command keeps its daemons");
+    assert!(is_alive(helper), "a leased command keeps its daemons");
     kill_process(helper, Signal::KILL).unwrap();
     finish_once(&cluster, &id);
 }
@@ -100,11 +101,11 @@ fn leased_command_survives_a_frozen_node() {
 #[test]
 fn leased_command_survives_a_frozen_guard() {
     let cluster = Cluster::start("lease frozen guard", 1, &["--slots", "2"]);
-    let id = submit(&cluster, &["--lease", "5m"], PATIENT);
+    let id = submit(&cluster, &["--lease", "5m"], RUN_UNTIL_GO);
     let (guard, canary) = (pid_in(&cluster, "guard"), canary(&cluster));
     let frozen = Frozen::new(&[guard]);
-    until("the worker kills the ordinary command", || (!lives(canary)).then_some(()));
-    assert!(lives(guard));
+    until("the worker kills the ordinary command", || (!is_alive(canary)).then_some(()));
+    assert!(is_alive(guard));
     drop(frozen);
     lines(&cluster, "canary", 2);
     finish_once(&cluster, &id);
@@ -114,7 +115,7 @@ fn leased_command_survives_a_frozen_guard() {
 fn leased_command_survives_a_lost_quorum() {
     let cluster = Cluster::start("lease quorum", 3, &["--slots", "2"]);
     cluster.wait_workers();
-    let id = submit(&cluster, &["--lease", "5m"], PATIENT);
+    let id = submit(&cluster, &["--lease", "5m"], RUN_UNTIL_GO);
     pid_in(&cluster, "pids");
     let canary = canary(&cluster);
     let worker = cluster.json(&["get", &id])["worker"].to_string();
@@ -128,7 +129,7 @@ fn leased_command_survives_a_lost_quorum() {
             .any(|id| cluster.log(*id).contains("leased jobs continue"))
             .then_some(())
     });
-    until("the ordinary command is killed", || (!lives(canary)).then_some(()));
+    until("the ordinary command is killed", || (!is_alive(canary)).then_some(()));
     drop(frozen);
     lines(&cluster, "canary", 2);
     finish_once(&cluster, &id);
@@ -143,7 +144,7 @@ fn guard_sends_sigterm_before_the_lease_expires() {
     let pid = pid_in(&cluster, "pid");
     let frozen = Frozen::new(&[node(&cluster, 1)]);
     lines(&cluster, "saved", 1);
-    until("the command is killed", || (!lives(pid)).then_some(()));
+    until("the command is killed", || (!is_alive(pid)).then_some(()));
     drop(frozen);
     let error = until_status(&cluster, &id, "failed")["error"].to_string();
     assert!(error.contains("outcome unknown") && error.contains("lease of 6s"), "{error}");
@@ -165,16 +166,16 @@ fn cancel_keeps_output() {
 }
 
 #[test]
-fn crashes_do_not_wait_for_the_lease() {
+fn job_restarts_after_a_crash_without_waiting_for_its_lease() {
     let mut cluster = Cluster::start("lease crash", 1, &["--slots", "1"]);
-    submit(&cluster, &["--lease", "1h"], PATIENT);
+    submit(&cluster, &["--lease", "1h"], RUN_UNTIL_GO);
     let first = pid_in(&cluster, "pids");
     cluster.kill(1);
     cluster.spawn(1);
     lines(&cluster, "pids", 2);
-    assert!(!lives(first));
+    assert!(!is_alive(first));
     let guard = until("the new guard is known", || {
-        Some(pid_in(&cluster, "guard")).filter(|guard| lives(*guard))
+        Some(pid_in(&cluster, "guard")).filter(|guard| is_alive(*guard))
     });
     kill_process(guard, Signal::KILL).unwrap();
     lines(&cluster, "pids", 3);

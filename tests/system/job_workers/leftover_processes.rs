@@ -15,13 +15,13 @@ use raftq::worker::guard_protocol::{Event, Order};
 use raftq::worker::orphans::{NOTE, end_survivors};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, text, until};
+use super::guard_fixture::{Guard, LONG, WAIT_TIMEOUT, is_alive, text, until, wait_gone};
 use crate::support::binary::raftq_binary;
 use crate::support::harness::write_executable;
 
 /// Bash does not wait for `> >(...)`, so that process outlives the shell.
 #[test]
-fn process_substitution_still_writes_the_whole_of_its_file() {
+fn process_substitution_finishes_writing_its_file() {
     let mut guard = Guard::new("substitution");
     let folder = guard.folder.display().to_string();
     let script = format!(
@@ -38,13 +38,13 @@ fn process_substitution_still_writes_the_whole_of_its_file() {
 
 /// A service manager signals every process of a unit, here after the shell has exited with 0.
 #[test]
-fn command_whose_last_process_is_signalled_with_the_guard_has_not_completed() {
+fn background_process_signalled_with_the_guard_fails_the_command() {
     for with_guard in [true, false] {
         let mut guard = Guard::new("cut-off");
         guard.lease(LONG);
         guard.shell(1, "echo $$ > shell; sleep 600 & echo $! > child");
         let child = guard.pid_in("child");
-        gone(guard.pid_in("shell"));
+        wait_gone(guard.pid_in("shell"));
         let own = Pid::from_child(&guard.child);
         for pid in with_guard.then_some(own).into_iter().chain([child]) {
             kill_process(pid, Signal::TERM).unwrap();
@@ -56,7 +56,7 @@ fn command_whose_last_process_is_signalled_with_the_guard_has_not_completed() {
 }
 
 #[test]
-fn background_work_that_a_stop_killed_fails_its_command_however_late_that_ends() {
+fn background_work_killed_by_a_stop_fails_even_a_slow_command() {
     let mut guard = Guard::new("cut-off-late");
     guard.lease(LONG);
     let cleanup = |fence: u64, code: u8| {
@@ -71,11 +71,11 @@ fn background_work_that_a_stop_killed_fails_its_command_however_late_that_ends()
     let helper = "until [ -e go ]; do sleep 0.05; done; kill $(cat work4)";
     guard.shell(4, &format!("({}); {helper}", work(4)));
     let pids = ["work1", "slow1", "slow2", "work3"].map(|file| guard.pid_in(file));
-    ["shell1", "shell2"].into_iter().for_each(|file| gone(guard.pid_in(file)));
+    ["shell1", "shell2"].into_iter().for_each(|file| wait_gone(guard.pid_in(file)));
     for pid in [Pid::from_child(&guard.child)].into_iter().chain(pids) {
         kill_process(pid, Signal::TERM).unwrap();
     }
-    let ends = std::iter::repeat_with(|| guard.events.recv_timeout(PATIENCE).unwrap());
+    let ends = std::iter::repeat_with(|| guard.events.recv_timeout(WAIT_TIMEOUT).unwrap());
     let errors = ends.filter_map(|event| {
         let Event::Ended { verdict, .. } = event else { return None };
         Some(verdict.error.unwrap_or_default())
@@ -108,18 +108,18 @@ fn leftover_daemon_is_terminated_and_reported() {
         told.contains(&format!("sh ({})", child.as_raw_pid())) && told.contains("sleep ("),
         "{told}"
     );
-    assert!(!lives(child));
+    assert!(!is_alive(child));
 }
 
 #[test]
-fn failure_keeps_its_reason_beside_what_was_left_behind() {
+fn failure_reason_also_mentions_leftover_processes() {
     let verdict = Guard::new("both-told").run(&["sh", "-c", "sleep 600 & exit 3"]);
     let told = verdict.error.unwrap();
     assert!(told.starts_with("exited with code 3; ended 1 process that"), "{told}");
 }
 
 #[test]
-fn order_and_timeout_end_what_was_left_behind_sooner() {
+fn kill_order_and_timeout_stop_leftover_processes_early() {
     let mut guard = Guard::new("sooner");
     guard.lease(LONG);
     let script = "sleep 600 & setsid sleep 600 & echo done";
@@ -134,7 +134,8 @@ fn order_and_timeout_end_what_was_left_behind_sooner() {
     guard.order(&Order::Kill { fence: Fence(1), grace: KILL_GRACE });
     let mut ends = Vec::new();
     while ends.len() < 3 {
-        if let Event::Ended { fence, verdict, taken } = guard.events.recv_timeout(PATIENCE).unwrap()
+        if let Event::Ended { fence, verdict, taken } =
+            guard.events.recv_timeout(WAIT_TIMEOUT).unwrap()
         {
             ends.push((fence.0, verdict.completed && !taken));
         }
@@ -144,7 +145,7 @@ fn order_and_timeout_end_what_was_left_behind_sooner() {
 }
 
 #[test]
-fn lease_lost_ends_what_was_left_behind_and_the_command_does_not_count() {
+fn lease_loss_kills_leftover_processes_and_discards_the_result() {
     let mut guard = Guard::new("left-lease");
     guard.lease(Duration::from_secs(3));
     guard.shell(1, "trap '' TERM; sleep 600 & echo $! > child");
@@ -152,12 +153,12 @@ fn lease_lost_ends_what_was_left_behind_and_the_command_does_not_count() {
     let (verdict, taken) = guard.ended(1);
     assert_eq!((verdict.error.as_deref(), taken), (Some("lease lost"), true));
     // The guard waits only 100 ms for a killed process before it reports the verdict.
-    gone(child);
+    wait_gone(child);
 }
 
 /// All shells exit with 0 while the guard is stopped, and the guard resumes without a lease.
 #[test]
-fn late_guard_distinguishes_finished_from_killed_commands() {
+fn resumed_guard_distinguishes_finished_from_killed_commands() {
     let mut guard = Guard::new("wakes");
     let end = Moment::now().after(Duration::from_secs(4));
     guard.order(&Order::Lease { until: end });
@@ -173,11 +174,11 @@ fn late_guard_distinguishes_finished_from_killed_commands() {
     assert_eq!(started.take(3).count(), 3);
     kill_process(Pid::from_child(&guard.child), Signal::STOP).unwrap();
     fs::write(guard.folder.join("go"), "").unwrap();
-    shells.into_iter().for_each(gone);
+    shells.into_iter().for_each(wait_gone);
     until("the lease is over", || Moment::now() > end);
     kill_process(Pid::from_child(&guard.child), Signal::CONT).unwrap();
     for _ in 0..3 {
-        let Ok(Event::Ended { fence, taken, .. }) = guard.events.recv_timeout(PATIENCE) else {
+        let Ok(Event::Ended { fence, taken, .. }) = guard.events.recv_timeout(WAIT_TIMEOUT) else {
             panic!()
         };
         assert_eq!(taken, fence.0 > 1, "fence {fence}");
@@ -185,7 +186,7 @@ fn late_guard_distinguishes_finished_from_killed_commands() {
 }
 
 #[test]
-fn daemon_without_environment_is_ended_with_its_command_while_others_run() {
+fn daemon_without_an_environment_is_killed_only_with_its_own_command() {
     let mut guard = Guard::new("nameless");
     guard.lease(LONG);
     guard.shell(9, "(env -i setsid sh -c 'echo $$ > other; sleep 600; :' &); exec sleep 600");
@@ -197,12 +198,12 @@ fn daemon_without_environment_is_ended_with_its_command_while_others_run() {
     let told = guard.ended(1).0.error.unwrap();
     let child = guard.pid_in("child");
     assert!(told.contains(&format!("({})", child.as_raw_pid())), "{told}");
-    gone(child);
-    assert!(lives(other), "it is another command's");
+    wait_gone(child);
+    assert!(is_alive(other), "it is another command's");
 }
 
 #[test]
-fn guard_killed_takes_its_commands_along_and_the_next_start_ends_the_rest() {
+fn commands_die_with_the_guard_and_the_next_start_kills_survivors() {
     let mut guard = Guard::new("alone");
     guard.lease(LONG);
     guard.shell(
@@ -213,14 +214,14 @@ fn guard_killed_takes_its_commands_along_and_the_next_start_ends_the_rest() {
     let [pid, named, bare] = ["pid", "named", "bare"].map(|file| guard.pid_in(file));
     // No node or guard remains to kill the background processes.
     guard.child.kill().unwrap();
-    gone(pid);
-    assert!(lives(named) && lives(bare), "they are not tied to the guard");
+    wait_gone(pid);
+    assert!(is_alive(named) && is_alive(bare), "they are not tied to the guard");
     fs::write(guard.folder.join(NOTE), "of another program").unwrap();
     end_survivors(&guard.folder);
-    assert!(lives(named), "a note that is none names nobody");
+    assert!(is_alive(named), "a note that is none names nobody");
     fs::write(guard.folder.join(NOTE), format!("{}\n", guard.name)).unwrap();
     end_survivors(&guard.folder);
-    assert!(!lives(named) && !lives(bare));
+    assert!(!is_alive(named) && !is_alive(bare));
     end_survivors(Path::new("/no/such/directory"));
 }
 
@@ -249,7 +250,7 @@ fn descriptor_shortage_does_not_fail_the_command() {
     }
     let (mut unfit, mut completed) = (0, 0);
     while unfit + completed < 40 {
-        match guard.events.recv_timeout(PATIENCE).unwrap() {
+        match guard.events.recv_timeout(WAIT_TIMEOUT).unwrap() {
             Event::Unfit { why, .. } => {
                 assert!(
                     why.starts_with("cannot start 'sh': ") && why.contains("os error 24"),
@@ -272,7 +273,7 @@ fn descriptor_shortage_does_not_fail_the_command() {
 }
 
 #[test]
-fn busy_executable_is_transient_and_foreign_one_fails() {
+fn busy_executable_is_transient_and_a_wrong_format_fails() {
     let mut guard = Guard::new("exec");
     guard.lease(LONG);
     let make = |name: &str, text: &str| {
@@ -284,7 +285,7 @@ fn busy_executable_is_transient_and_foreign_one_fails() {
     let writer = File::options().append(true).open(&busy).unwrap();
     guard.start(1, &[busy.to_str().unwrap()]);
     let why = loop {
-        let event = guard.events.recv_timeout(PATIENCE).unwrap();
+        let event = guard.events.recv_timeout(WAIT_TIMEOUT).unwrap();
         assert!(!matches!(event, Event::Started { .. } | Event::Ended { .. }), "{event:?}");
         if let Event::Unfit { fence: Fence(1), why } = event {
             break why;
@@ -305,7 +306,7 @@ fn oom_killer_prefers_commands_to_the_guard() {
     let own = fs::read_to_string(format!("/proc/{}/oom_score_adj", guard.child.id())).unwrap();
     let [command, own] = [text(&verdict), &own].map(|score| score.trim().parse::<i32>().unwrap());
     assert_eq!(command, (own.max(0) + 500).min(1000), "the guard has {own}");
-    until("the guard lives", || lives(Pid::from_child(&guard.child)));
+    until("the guard lives", || is_alive(Pid::from_child(&guard.child)));
 }
 
 #[test]
@@ -324,7 +325,7 @@ fn descendants_in_other_groups_get_one_sigterm_and_their_grace() {
     guard.order(&Order::Kill { fence: Fence(1), grace: LONG });
     ["orphan", "child"].into_iter().for_each(|file| guard.await_file(file));
     File::create(guard.folder.join("leave")).unwrap();
-    until("the first process has exited", || !lives(first));
+    until("the first process has exited", || !is_alive(first));
     // A second signal would follow that exit at once.
     std::thread::sleep(Duration::from_millis(200));
     File::create(guard.folder.join("go")).unwrap();

@@ -10,7 +10,7 @@ use super::commands::{Process, cluster, result, worker_token, workers};
 use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, path_with_raftq, quoted, until};
-use crate::support::service::{Logged, Manager, Running, ends};
+use crate::support::service::{Logged, Manager, Running, assert_exit};
 
 const KINDS: [&[&str]; 2] = [&["--commands"], &["--queue", "q", "--exec", "sh"]];
 
@@ -47,12 +47,12 @@ fn worker_without_a_leader_is_ready_and_feeds_the_watchdog() {
         let manager = Manager::new();
         let _worker = manager.start(&mut worker(&cluster, kind));
         for message in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
-            manager.hears(message);
+            manager.wait_for_message(message);
         }
     }
     let manager = Manager::new();
     let _worker = manager.start(&mut worker(&cluster, &["--commands", "--data", "/dev/null/x"]));
-    assert!(manager.hears("STATUS=").contains("--data"));
+    assert!(manager.wait_for_message("STATUS=").contains("--data"));
 }
 
 #[test]
@@ -73,14 +73,14 @@ fn sighup_is_harmless_and_a_stop_is_extended_until_the_cleanup_has_ended() {
         worker.signal(Signal::HUP);
         worker.wait_for("SIGHUP");
         worker.signal(Signal::TERM);
-        manager.hears("STOPPING=1");
+        manager.wait_for_message("STOPPING=1");
         await_file(&cluster, "cleaning");
         worker.signal(Signal::HUP);
         for _ in 0..3 {
-            manager.hears("EXTEND_TIMEOUT_USEC=");
+            manager.wait_for_message("EXTEND_TIMEOUT_USEC=");
         }
         gate.open();
-        assert_eq!(worker.wait_end().code(), Some(0), "{}", worker.text());
+        assert_eq!(worker.wait_exit().code(), Some(0), "{}", worker.text());
         assert!(cluster.dir().join("cleaned").exists());
         assert_eq!(status(&cluster, &job), "pending");
     }
@@ -109,12 +109,12 @@ fn job_cannot_lengthen_a_stop_without_a_service_manager() {
     let job = script(&cluster, KINDS[0], &options, "trap '' TERM; touch started; sleep 600");
     await_file(&cluster, "started");
     worker.signal(Signal::TERM);
-    assert_eq!(worker.wait_end().code(), Some(0), "{}", worker.text());
+    assert_eq!(worker.wait_exit().code(), Some(0), "{}", worker.text());
     assert_eq!(status(&cluster, &job), "pending");
 }
 
 #[test]
-fn lines_have_priorities_only_if_stderr_is_the_journal() {
+fn log_lines_have_priorities_only_if_stderr_is_the_journal() {
     let mut cluster = cluster("lifecycle journal", 1);
     let token = worker_token(&cluster, "w");
     cluster.kill(1);
@@ -138,7 +138,7 @@ fn lines_have_priorities_only_if_stderr_is_the_journal() {
 }
 
 #[test]
-fn second_command_worker_does_not_displace_a_live_one_but_succeeds_a_dead_one() {
+fn second_command_worker_replaces_only_a_dead_one() {
     let cluster = cluster("lifecycle name", 1);
     let start = |dir: &str| {
         let data = cluster.dir().join(dir).display().to_string();
@@ -149,7 +149,7 @@ fn second_command_worker_does_not_displace_a_live_one_but_succeeds_a_dead_one() 
     let text = format!("touch started; {}; echo done", gate.shell());
     let job = script(&cluster, KINDS[0], &["--at-most-once"], &text);
     await_file(&cluster, "started");
-    ends(0, Command::new("cp").args(["-a", "first", "copy"]).current_dir(cluster.dir()));
+    assert_exit(0, Command::new("cp").args(["-a", "first", "copy"]).current_dir(cluster.dir()));
     for mut rival in [start("second"), start("copy")] {
         assert_eq!(rival.exit_code(), Some(2));
         rival.wait_for("--name");
@@ -183,7 +183,7 @@ fn briefly_lost_command_worker_keeps_its_name_and_its_leased_job() {
 }
 
 #[test]
-fn displaced_worker_names_the_command_that_restarts_its_leased_job() {
+fn displaced_worker_suggests_worker_forget() {
     let cluster = cluster("lifecycle displaced", 1);
     let flags = ["--name", "w", "--queue", "q", "--exec", "sh"];
     let mut first = Logged::start(&mut worker(&cluster, &flags), cluster.dir());
@@ -191,7 +191,7 @@ fn displaced_worker_names_the_command_that_restarts_its_leased_job() {
     let job = script(&cluster, KINDS[1], &["--lease", "1h"], text);
     await_file(&cluster, "started");
     let _second = Running::start(&mut worker(&cluster, &flags));
-    assert_eq!(first.wait_end().code(), Some(1), "{}", first.text());
+    assert_eq!(first.wait_exit().code(), Some(1), "{}", first.text());
     assert!(first.text().contains("worker forget w"), "{}", first.text());
     assert_eq!(cluster.json(&["worker", "forget", "w"])["attempts"], 1);
     assert_eq!(result(&cluster, &job), "done\n");
@@ -235,7 +235,7 @@ fn subcommands_inside_a_job_survive_an_outage() {
         until(name, || stderr().contains("waiting for the cluster").then_some(()));
     }
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
     for (job, (name, _, expected)) in jobs.iter().zip(cases) {
         assert_eq!(result(&cluster, job), expected, "{name}");
     }

@@ -19,10 +19,10 @@ use socket2::SockRef;
 
 use super::commands::{Process, ask, cluster, worker_token};
 use crate::support::gate::{Gate, runner, submit};
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::probe::add_token;
 use crate::support::repeat::repeat;
-use crate::support::scripted_node::{Line, Node, hint};
+use crate::support::scripted_node::{Node, ScriptedConnection, hint};
 use crate::support::watchdog::{STALL, Watchdog};
 
 /// The time that a byte takes at 1 Mbit/s.
@@ -135,7 +135,7 @@ fn follower_forwards_no_read_of_output_in_another_queue() {
             let builder = Client::builder().seeds([cluster.addr(node)]).token(&token);
             let client = builder.look_up(|_| Err(io::Error::other("outside"))).build().unwrap();
             let request = Request::ReadOutputAtLeader(read.clone());
-            let reply = block_on(client.call(request, CallOptions::timeout(PATIENCE)));
+            let reply = block_on(client.call(request, CallOptions::timeout(WAIT_TIMEOUT)));
             assert_eq!(reply.err().map(|error| error.refusal().unwrap().code), expected);
         }
     }
@@ -158,7 +158,7 @@ fn live_output_is_read_through_any_one_node() {
                 }
             }
         };
-        assert_eq!(block_on(timeout(PATIENCE, first_bytes)).unwrap(), "early\n");
+        assert_eq!(block_on(timeout(WAIT_TIMEOUT, first_bytes)).unwrap(), "early\n");
     }
 }
 
@@ -194,7 +194,8 @@ fn concurrent_submits_cross_a_slow_link_once() {
     let mut cluster = cluster("slow submits", 1);
     let link = Link::to(cluster.addr(1), Duration::ZERO, MEGABIT);
     advertise(&mut cluster, std::slice::from_ref(&link.addr));
-    let client = Client::builder().seeds([&link.addr]).request_timeout(PATIENCE).build().unwrap();
+    let client =
+        Client::builder().seeds([&link.addr]).request_timeout(WAIT_TIMEOUT).build().unwrap();
     let submits = (0..3).map(|_| client.submit(Job::payload("mail", vec![0; PAYLOAD_BYTES])));
     block_on(futures::future::try_join_all(submits)).unwrap();
     let uploaded = link.uploaded.load(Ordering::Relaxed);
@@ -216,7 +217,7 @@ fn status_warns_of_a_long_round_trip_and_exits_with_zero() {
 }
 
 #[test]
-fn calls_that_are_dropped_after_a_second_find_the_next_leader() {
+fn calls_with_a_one_second_timeout_find_the_next_leader() {
     let cluster = cluster("dropped calls", 3);
     let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let submit = || {
@@ -238,7 +239,7 @@ fn heartbeat(client: &Client, timeout_ms: u64) -> Result<(), String> {
     watchdog.assert(result.is_ok(), STALL, &format!("{result:?}"))
 }
 
-fn acknowledge(line: &Line, corr: u32) {
+fn acknowledge(line: &ScriptedConnection, corr: u32) {
     let (intake, withdrawn) = (raftq::jobs::intake::Intake::Open, Vec::new());
     line.reply(corr, Reply::HeartbeatAck { term: Term(1), intake, withdrawn });
 }
@@ -258,7 +259,7 @@ fn heartbeats_move_from_a_silent_connection_to_a_new_one() {
         // A connection counts as broken only after 2 s.
         heartbeat(&client, 1500)?;
         // The thread of the silent connection may record its request last.
-        while lines.recv_timeout(PATIENCE).unwrap() != 0 {}
+        while lines.recv_timeout(WAIT_TIMEOUT).unwrap() != 0 {}
         lines.try_iter().for_each(drop);
         heartbeat(&client, 1500)?;
         assert_ne!(lines.recv().unwrap(), 0, "the silent connection is not used again");

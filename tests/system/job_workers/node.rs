@@ -21,7 +21,7 @@ fn exists(pid: &str) -> bool {
 }
 
 #[test]
-fn command_that_kills_its_guard_fails_after_three_attempts_and_leaves_nothing() {
+fn command_that_kills_its_guard_fails_after_three_attempts_without_leftovers() {
     let cluster = Cluster::start("patricide", 1, &["--slots", "2"]);
     let dir = cluster.dir().display();
     // The command also leaves a process that cannot be traced by session, environment or parent.
@@ -53,7 +53,7 @@ fn command_that_kills_its_guard_fails_after_three_attempts_and_leaves_nothing() 
 
 /// An upgrade replaces the executable while the old node may still be running.
 #[test]
-fn guard_is_of_its_nodes_release_though_the_file_was_replaced() {
+fn guard_uses_the_running_binary_after_the_file_is_replaced() {
     let mut cluster = Cluster::start("replaced", 1, &["--slots", "2"]);
     cluster.stop(1);
     let program = cluster.dir().join("raftq");

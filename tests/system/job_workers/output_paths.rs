@@ -13,7 +13,7 @@ use crate::support::probe::{Caller, add_token};
 const SCRIPT: &str = "echo a; echo b >&2; echo c";
 
 #[test]
-fn every_way_to_submit_takes_the_paths() {
+fn every_submit_interface_accepts_output_paths() {
     let cluster = Cluster::start("paths", 1, &[]);
     let dir = cluster.dir().to_str().unwrap();
     let read = |name: &str| fs::read_to_string(cluster.dir().join(name)).unwrap_or_default();
@@ -38,7 +38,7 @@ fn every_way_to_submit_takes_the_paths() {
 }
 
 #[test]
-fn streams_can_share_a_file_that_is_emptied_first() {
+fn streams_can_share_a_file_that_is_truncated_first() {
     let cluster = Cluster::start("paths shared", 1, &[]);
     let run = format!("seq 99 >all; raftq run --stdout all --stderr ./all -- sh -c '{SCRIPT}'");
     assert_eq!(
@@ -50,7 +50,7 @@ fn streams_can_share_a_file_that_is_emptied_first() {
 }
 
 #[test]
-fn attempt_that_resumes_says_that_it_has_emptied_a_file() {
+fn resumed_attempt_warns_that_it_truncated_an_output_file() {
     let cluster = Cluster::start("paths resumed", 1, &[]);
     let dir = cluster.dir().to_str().unwrap();
     let start = |flags: &str, first: &str, second: &str| {

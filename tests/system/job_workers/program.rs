@@ -47,7 +47,7 @@ impl Program {
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
-    fn said(&self) -> String {
+    fn log_text(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
@@ -62,7 +62,7 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- worker\n{}", self.said());
+            eprintln!("--- worker\n{}", self.log_text());
         }
         if self.child.kill().is_ok() {
             self.child.wait().unwrap();
@@ -88,7 +88,7 @@ fn until_status(cluster: &Cluster, id: &str, wanted: &str) -> serde_json::Value 
 }
 
 /// Prefixes a script with a command that records its start for [`until_started`].
-fn noting_start(cluster: &Cluster, script: &str) -> String {
+fn recording_start(cluster: &Cluster, script: &str) -> String {
     format!(": > '{}'/started-$RAFTQ_JOB_ID; {script}", cluster.dir().display())
 }
 
@@ -123,7 +123,7 @@ const SCRIPT: &str = r#"
 "#;
 
 #[test]
-fn command_gets_payload_and_environment_and_its_exit_code_is_the_verdict() {
+fn command_gets_payload_and_environment_and_its_exit_code_decides_the_job() {
     let cluster = cluster("worker exec");
     let args = ["--queue", "q", "--slots", "4", "--name", "w", "-v", "--exec", "sh", "-c", SCRIPT];
     let mut program = Program::start(&cluster, "w.log", &args);
@@ -159,7 +159,7 @@ fn command_gets_payload_and_environment_and_its_exit_code_is_the_verdict() {
 
     program.signal("-TERM");
     assert_eq!(program.ended(), Some(0));
-    let said = program.said();
+    let said = program.log_text();
     assert!(said.contains("serves q (slots: 4)"), "{said}");
     assert!(said.contains(&format!("job {failed} attempt 1: exited with code 3")), "{said}");
     assert!(said.contains("has ended: 4 jobs done") || said.contains("jobs done"), "{said}");
@@ -186,14 +186,14 @@ fn missing_program_is_reported_and_costs_no_attempt() {
     until_live(&cluster, "w");
     fs::remove_file(&tool).unwrap();
     let job = submit(&cluster, "x", &["--backoff", "50ms"]);
-    until("it is put off", || program.said().contains("will be retried later").then_some(()));
+    until("it is put off", || program.log_text().contains("will be retried later").then_some(()));
     install();
     cluster.ok(&["wait", &job]);
     assert_eq!(cluster.ok(&["result", &job]), "new\n");
 }
 
 #[test]
-fn progress_is_shown_while_the_job_runs_and_refused_once_it_is_over() {
+fn progress_is_shown_while_running_and_rejected_afterwards() {
     let cluster = cluster("worker progress");
     let go = cluster.dir().join("go");
     let script = format!("GO='{}'; {SCRIPT}", go.display());
@@ -233,11 +233,11 @@ fn progress_is_shown_while_the_job_runs_and_refused_once_it_is_over() {
 }
 
 #[test]
-fn worker_kept_quiet_stays_and_one_that_is_drained_finishes_and_ends() {
+fn quiet_worker_keeps_running_and_a_drained_one_exits() {
     let cluster = cluster("worker drain");
     let go = cluster.dir().join("go");
     let script = format!("while [ ! -e '{}' ]; do sleep 0.05; done; echo done", go.display());
-    let script = noting_start(&cluster, &script);
+    let script = recording_start(&cluster, &script);
     let args = ["--queue", "q", "--name", "w", "--slots", "2", "--exec", "sh", "-c", &script];
     let mut program = Program::start(&cluster, "w.log", &args);
     until_live(&cluster, "w");
@@ -260,7 +260,11 @@ fn worker_kept_quiet_stays_and_one_that_is_drained_finishes_and_ends() {
     assert!(program.child.try_wait().unwrap().is_none(), "it has jobs to finish");
     fs::write(&go, "").unwrap();
     assert_eq!(program.ended(), Some(0));
-    assert!(program.said().contains("is drained: 2 jobs done, 0 requeued"), "{}", program.said());
+    assert!(
+        program.log_text().contains("is drained: 2 jobs done, 0 requeued"),
+        "{}",
+        program.log_text()
+    );
     assert_eq!(cluster.ok(&["wait", &first, &second]).matches("completed").count(), 2);
     assert_eq!(status(&cluster, &third)["status"], "pending");
     assert_eq!(cluster.raftq(&["worker", "drain", "w"]).status.code(), Some(1), "it is gone");
@@ -280,7 +284,7 @@ fn duplicate_worker_name_stops_the_first_worker() {
     until_status(&cluster, &id, "running");
     let second = Program::start(&cluster, "second.log", &args);
     assert_eq!(first.ended(), Some(1));
-    let said = first.said();
+    let said = first.log_text();
     assert!(said.contains("another worker named w has started"), "{said}");
     let job = until("its job is the second one's", || {
         Some(status(&cluster, &id)).filter(|job| job["attempt"] == 2 && job["status"] == "running")
@@ -293,9 +297,9 @@ fn duplicate_worker_name_stops_the_first_worker() {
 }
 
 #[test]
-fn second_signal_ends_a_worker_and_its_commands_at_once() {
+fn second_signal_kills_the_worker_and_its_commands() {
     let cluster = cluster("worker signals");
-    let script = noting_start(&cluster, "exec sleep 600");
+    let script = recording_start(&cluster, "exec sleep 600");
     let args = ["--queue", "q", "--name", "w", "--grace", "10m", "--exec", "sh", "-c", &script];
     let mut program = Program::start(&cluster, "w.log", &args);
     until_started(&cluster, &submit(&cluster, "1", &[]));
@@ -322,7 +326,7 @@ fn signal(pids: &[&str], signal: &str) {
 }
 
 /// Long enough for a worker's lease to expire.
-const BEYOND_THE_LEASE: Duration = Duration::from_millis(3200);
+const LEASE_EXPIRY: Duration = Duration::from_millis(3200);
 
 #[test]
 fn brief_guard_stall_costs_no_attempt() {
@@ -335,7 +339,7 @@ fn brief_guard_stall_costs_no_attempt() {
     let guard = guard_of(&program);
     signal(&[&guard], "-STOP");
     let unbegun = submit(&cluster, "quick", &["--job-timeout", "3s"]);
-    std::thread::park_timeout(BEYOND_THE_LEASE);
+    std::thread::park_timeout(LEASE_EXPIRY);
     signal(&[&guard], "-CONT");
     for id in [&begun, &unbegun] {
         cluster.ok(&["wait", id]);
@@ -349,7 +353,7 @@ fn brief_guard_stall_costs_no_attempt() {
 fn guard_that_does_not_answer_is_replaced_and_its_jobs_run_again() {
     let cluster = cluster("worker still");
     let go = cluster.dir().join("go");
-    let wait = noting_start(&cluster, "sleep 600");
+    let wait = recording_start(&cluster, "sleep 600");
     let script = format!("[ -e '{}' ] || {{ {wait}; }}; echo ran", go.display());
     let args = ["--queue", "q", "--name", "w", "--exec", "sh", "-c", &script];
     let program = Program::start(&cluster, "w.log", &args);
@@ -361,11 +365,11 @@ fn guard_that_does_not_answer_is_replaced_and_its_jobs_run_again() {
     cluster.ok(&["wait", &id]);
     assert_eq!(status(&cluster, &id)["attempt"], 1);
     assert_ne!(guard_of(&program), guard);
-    assert!(program.said().contains("did not respond"), "{}", program.said());
+    assert!(program.log_text().contains("did not respond"), "{}", program.log_text());
 }
 
 #[test]
-fn worker_with_a_directory_ends_what_its_last_start_left_and_replaces_a_guard_that_died() {
+fn worker_with_a_data_directory_kills_leftovers_and_replaces_a_dead_guard() {
     let cluster = cluster("worker data");
     let [data, child] = ["data", "child"].map(|it| cluster.dir().join(it).display().to_string());
     let script = format!(
@@ -376,11 +380,11 @@ fn worker_with_a_directory_ends_what_its_last_start_left_and_replaces_a_guard_th
     let id = submit(&cluster, "x", &[]);
     let child =
         until("the child", || fs::read_to_string(&child).ok().filter(|it| it.ends_with('\n')));
-    let lives =
+    let is_alive =
         || fs::read(format!("/proc/{}/cmdline", child.trim())).is_ok_and(|it| !it.is_empty());
     let mut twin = Program::start(&cluster, "twin.log", &args);
     assert_eq!(twin.ended(), Some(1));
-    assert!(twin.said().contains("is in use") && lives(), "{}", twin.said());
+    assert!(twin.log_text().contains("is in use") && is_alive(), "{}", twin.log_text());
 
     first.signal("-STOP");
     signal(&[&guard_of(&first)], "-KILL");
@@ -388,12 +392,12 @@ fn worker_with_a_directory_ends_what_its_last_start_left_and_replaces_a_guard_th
     first.ended();
     let _second = Program::start(&cluster, "second.log", &args);
     assert_eq!(until_status(&cluster, &id, "completed")["attempt"], 3);
-    assert!(!lives());
+    assert!(!is_alive());
 }
 
 /// Writes to `overlap` if another instance is running at startup. With the payload `slow`, only
 /// `SIGKILL` stops it.
-const ALONE: &str = r#"
+const DETECT_OVERLAP: &str = r#"
     for pid in pid-*; do
         if [ -e "$pid" ] && kill -0 "${pid#pid-}" 2>/dev/null; then echo "$$ beside $pid" >> overlap; fi
     done
@@ -404,11 +408,11 @@ const ALONE: &str = r#"
 "#;
 
 #[test]
-fn slot_is_free_when_its_command_has_ended_and_not_before() {
+fn slot_is_freed_only_when_its_command_exits() {
     let cluster = cluster("worker slots");
     let dir = cluster.dir().join("alone");
     fs::create_dir(&dir).unwrap();
-    let script = format!("cd '{}' || exit; {ALONE}", dir.display());
+    let script = format!("cd '{}' || exit; {DETECT_OVERLAP}", dir.display());
     let args = |name| ["--queue", "q", "--grace", "100ms", "--name", name, "--exec", "sh", "-c"];
     let start = |name| {
         Program::start(&cluster, &format!("{name}.log"), &[&args(name)[..], &[&script]].concat())
@@ -443,7 +447,7 @@ fn slot_is_free_when_its_command_has_ended_and_not_before() {
 
 /// A service manager that stops a unit signals all of its processes.
 #[test]
-fn commands_that_are_signalled_with_their_worker_are_given_back() {
+fn commands_signalled_with_their_worker_are_released() {
     repeat("signal a worker and its commands together", 3, signal_worker_and_commands);
 }
 
@@ -540,10 +544,10 @@ fn handler_sees_cancel_extends_timeout_and_returns_output() {
 
     task::block_on(async {
         let cancelled = client.submit(Job::payload("cancel", "x")).await.unwrap().id;
-        assert_eq!(heard.recv_timeout(harness::PATIENCE), Ok("begun"));
+        assert_eq!(heard.recv_timeout(harness::WAIT_TIMEOUT), Ok("begun"));
         client.cancel(&[cancelled]).await.unwrap()[0].as_ref().unwrap();
         let begun = Instant::now();
-        assert_eq!(heard.recv_timeout(harness::PATIENCE), Ok("cancelled"));
+        assert_eq!(heard.recv_timeout(harness::WAIT_TIMEOUT), Ok("cancelled"));
         assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
 
         let timeout = Duration::from_secs(3);

@@ -209,7 +209,7 @@ fn worker(cluster: &Cluster, flags: &[&str], env: &[(&str, &str)]) -> (Process, 
 }
 
 #[test]
-fn auto_declares_what_the_worker_may_use() {
+fn auto_detects_slots_memory_and_gpus() {
     let cluster = cluster("resources auto", 1);
     let flags = ["--slots", "auto", "--resource", "mem=auto", "--resource", "gpu=auto"];
     let (_worker, entry) = worker(&cluster, &flags, &[("CUDA_VISIBLE_DEVICES", "2,3,-1,4")]);
@@ -226,7 +226,7 @@ fn auto_declares_what_the_worker_may_use() {
 }
 
 #[test]
-fn auto_declares_no_gpu_that_is_hidden() {
+fn auto_skips_hidden_gpus() {
     let cluster = cluster("resources no gpu", 1);
     let (process, entry) =
         worker(&cluster, &["--resource", "gpu=auto"], &[("CUDA_VISIBLE_DEVICES", "")]);
@@ -235,7 +235,7 @@ fn auto_declares_no_gpu_that_is_hidden() {
 }
 
 #[test]
-fn auto_quotes_a_failing_lister() {
+fn auto_reports_a_failing_nvidia_smi() {
     let cluster = cluster("resources failing lister", 1);
     let script = "#!/bin/sh\necho Driver/library version mismatch; exit 18\n";
     write_executable(&cluster.dir().join("nvidia-smi"), script);

@@ -209,7 +209,7 @@ fn zero_retries_make_75_an_ordinary_exit_code() {
 }
 
 #[test]
-fn restart_after_output_is_not_a_success() {
+fn restart_after_partial_output_exits_with_125() {
     let mut cluster = Cluster::start("run restart", 3, &[]);
     let mut run = Shell::run(
         &cluster,
@@ -224,7 +224,7 @@ fn restart_after_output_is_not_a_success() {
 }
 
 #[test]
-fn every_restart_is_mentioned_and_only_damaged_stdout_is_a_failure() {
+fn every_restart_is_reported_and_only_duplicated_stdout_fails() {
     let cluster = Cluster::start("run retries", 1, &[]);
     let cursor = "raftq cursor n $RAFTQ_ATTEMPT";
     for (options, each_attempt, expected, stdout) in [
@@ -250,7 +250,7 @@ fn every_restart_is_mentioned_and_only_damaged_stdout_is_a_failure() {
 }
 
 #[test]
-fn lease_outlasts_an_outage_unless_another_is_chosen() {
+fn default_lease_outlasts_an_outage() {
     let cluster = Cluster::start("run lease", 1, &[]);
     let lease_ms = |options: &str| {
         let line = format!("raftq run {options} -- sh -c 'raftq get --json $RAFTQ_JOB_ID'");
@@ -266,7 +266,7 @@ fn lease_outlasts_an_outage_unless_another_is_chosen() {
 }
 
 #[test]
-fn lease_of_run_is_not_part_of_its_identity() {
+fn run_lease_does_not_affect_job_identity() {
     let cluster = Cluster::start("run identity", 1, &[]);
     let job = format!("--id {ID} --retries 1 -- echo once");
     let line = format!("raftq run {job} && raftq submit --here {job} && raftq run {job}");
@@ -275,7 +275,7 @@ fn lease_of_run_is_not_part_of_its_identity() {
 }
 
 #[test]
-fn workers_choice_of_gpus_wins_over_inherited_variables_only() {
+fn worker_gpu_choice_overrides_only_inherited_variables() {
     let cluster = cluster("run gpus", 1);
     let start = |name: &str, flags: &[&str], env: &[(&str, &str)]| {
         let args = [&["worker", "--commands", "--name", name, "--tag", name], flags].concat();
@@ -332,7 +332,7 @@ fn interrupted_array_resumes_from_another_login() {
 }
 
 #[test]
-fn read_loop_is_told_why_it_stops() {
+fn run_in_a_read_loop_warns_that_it_consumes_stdin() {
     let cluster = Cluster::start("run loop", 1, &[]);
     let (_, _, stderr) = bash(&cluster, "seq 2 >list; while read n; do $R true; done <list");
     assert!(stderr.contains("add </dev/null"), "{stderr}");
@@ -369,7 +369,7 @@ fn signal_ends_run_during_an_outage() {
 }
 
 #[test]
-fn other_endings_have_a_code_and_a_reason() {
+fn run_failures_have_specific_exit_codes_and_reasons() {
     let cluster = Cluster::start("run endings", 1, &["--output-keep", "0"]);
     for (line, expected, reason) in [
         ("$R no-such-program", 127, "cannot start"),
@@ -415,7 +415,7 @@ fn likely_secrets_are_left_out_and_named() {
 }
 
 #[test]
-fn most_variables_fit_beside_the_nodes_credentials() {
+fn maximum_variable_count_fits_beside_node_credentials() {
     let mut cluster = Cluster::start("run variables", 1, &[]);
     cluster.stop(1);
     cluster.spawn_with(1, &["--require-token"]);

@@ -13,13 +13,15 @@ use raftq::worker::clock::Moment;
 use raftq::worker::runner::{Config, Jobs, Runner};
 use rustix::process::Pid;
 
-use super::world::{GRACE, Leader, Mood, PATIENCE, STANDING, State, World, lives};
+use super::world::{
+    Behaviour, CURRENT_INCARNATION, GRACE, Leader, State, WAIT_TIMEOUT, World, is_alive,
+};
 use crate::support::harness::until;
 use crate::support::repeat::repeat;
 use crate::support::watchdog::Watchdog;
 
 #[test]
-fn worker_started_registers_and_sends_heartbeats() {
+fn started_worker_registers_and_sends_heartbeats() {
     let start = Moment::now();
     let world = World::new("starts", 3, GRACE);
     world.until("three heartbeats", |state| state.heartbeats.len() >= 3);
@@ -35,15 +37,15 @@ fn worker_started_registers_and_sends_heartbeats() {
 }
 
 #[test]
-fn registration_unanswered_is_made_again_under_the_same_incarnation() {
-    let register = Mood::Fails;
+fn unanswered_registration_is_retried_with_the_same_incarnation() {
+    let register = Behaviour::Fails;
     let state = State { register, ..State::default() };
     let world = World::with("insists", 1, GRACE, state);
     world.begin(1, "echo early");
     world.until("four attempts", |state| state.registrations.len() >= 4);
     assert!(world.leader.state().heartbeats.is_empty());
     assert_eq!(world.worker().running(), 0, "nothing runs without the right to");
-    world.leader.state().register = Mood::Answers;
+    world.leader.state().register = Behaviour::Answers;
     assert_eq!(world.reported(1)[0].verdict.output, "early\n");
     let state = world.leader.state();
     let first = &state.registrations[0];
@@ -52,18 +54,21 @@ fn registration_unanswered_is_made_again_under_the_same_incarnation() {
 }
 
 #[test]
-fn registration_superseded_draws_a_new_incarnation() {
-    let state = State { register: Mood::Supersedes, ..State::default() };
+fn superseded_registration_picks_a_new_incarnation() {
+    let state = State { register: Behaviour::Supersedes, ..State::default() };
     let world = World::with("redraws", 1, GRACE, state);
     world.until("a second start", |state| state.registrations.len() >= 2);
-    world.leader.state().register = Mood::Answers;
+    world.leader.state().register = Behaviour::Answers;
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     let state = world.leader.state();
     assert!(
         state.registrations.is_sorted_by(|one, next| one.incarnation < next.incarnation),
         "each start is higher"
     );
-    assert!(state.registrations[1].incarnation > STANDING, "and above the one that was named");
+    assert!(
+        state.registrations[1].incarnation > CURRENT_INCARNATION,
+        "and above the one that was named"
+    );
     assert!(
         state.registrations.iter().all(|it| it.gave_up.is_none()),
         "none of them held anything"
@@ -71,7 +76,7 @@ fn registration_superseded_draws_a_new_incarnation() {
 }
 
 #[test]
-fn job_begun_is_reported_with_its_verdict() {
+fn finished_job_is_reported_with_its_result() {
     let world = World::new("reports", 2, GRACE);
     world.begin(1, "echo hello");
     let report = &world.reported(1)[0];
@@ -84,7 +89,7 @@ fn job_begun_is_reported_with_its_verdict() {
 
 #[test]
 fn repeatedly_invalidated_incarnation_backs_off() {
-    let state = State { register: Mood::Supersedes, ..State::default() };
+    let state = State { register: Behaviour::Supersedes, ..State::default() };
     let start = Moment::now();
     let world = World::with("void", 1, GRACE, state);
     world.until("eight starts", |state| state.registrations.len() >= 8);
@@ -97,7 +102,7 @@ fn payload_for_a_built_in_worker_fails_with_the_reason() {
     let world = World::new("payload", 1, GRACE);
     let body = Body::Payload("bytes".into());
     let assignment = Assignment { body, ..world.assignment(1, "") };
-    world.tell(Notice::Begin {
+    world.notify(Notice::Begin {
         incarnation: world.worker().incarnation(),
         assignment,
         deaths: Deaths::default(),
@@ -117,14 +122,14 @@ fn repeated_assignment_starts_once() {
     let incarnation = world.worker().incarnation();
     for _ in 0..3 {
         world.begin(1, script);
-        world.tell(Notice::Held { incarnation, assignments: assignments.clone() });
+        world.notify(Notice::Held { incarnation, assignments: assignments.clone() });
     }
     world.pid_in("log");
     world.touch("go");
     world.reported(1);
     // A lagging replica may announce the job again after it was reported.
     world.begin(1, script);
-    world.tell(Notice::Held { incarnation, assignments });
+    world.notify(Notice::Held { incarnation, assignments });
     world.begin(2, "echo last");
     world.reported(2);
     assert_eq!(world.file("log"), "1\n");
@@ -135,12 +140,12 @@ fn job_of_another_incarnation_is_ignored() {
     let world = World::new("foreign", 1, GRACE);
     let other = Incarnation(world.worker().incarnation().0 ^ 1);
     let assignment = world.assignment(1, "echo wrong >> log");
-    world.tell(Notice::Begin {
+    world.notify(Notice::Begin {
         incarnation: other,
         assignment: assignment.clone(),
         deaths: Deaths::default(),
     });
-    world.tell(Notice::Held { incarnation: other, assignments: vec![assignment] });
+    world.notify(Notice::Held { incarnation: other, assignments: vec![assignment] });
     world.begin(2, "echo right >> log");
     world.reported(1);
     assert_eq!(world.file("log"), "right\n");
@@ -152,14 +157,14 @@ fn assignment_list_starts_new_and_stops_missing_jobs() {
     world.begin(1, "echo $$ > first; exec sleep 600");
     let first = world.pid_in("first");
     let assignments = vec![world.assignment(2, "echo second")];
-    world.tell(Notice::Held { incarnation: world.worker().incarnation(), assignments });
+    world.notify(Notice::Held { incarnation: world.worker().incarnation(), assignments });
     world.gone(first);
     let reported = world.reported(1);
     assert_eq!(reported.iter().map(|report| report.fence.0).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
-fn job_cancelled_is_ended_and_not_reported() {
+fn cancelled_job_is_killed_and_not_reported() {
     let world = World::new("cancels", 1, GRACE);
     world.begin(1, "echo $$ > pid; exec sleep 600");
     let pid = world.pid_in("pid");
@@ -171,7 +176,7 @@ fn job_cancelled_is_ended_and_not_reported() {
 }
 
 #[test]
-fn slots_are_never_exceeded_by_begins_nor_by_commands_that_are_slow_to_die() {
+fn slot_limit_holds_while_commands_are_slow_to_exit() {
     let world = World::new("slots", 2, GRACE);
     for fence in [1, 2] {
         world.begin(
@@ -215,7 +220,7 @@ fn slots_are_never_exceeded_by_begins_nor_by_commands_that_are_slow_to_die() {
 }
 
 #[test]
-fn job_without_room_to_wait_is_given_back() {
+fn job_beyond_the_backlog_limit_is_released() {
     let world = World::new("room", 1, GRACE);
     world.begin(1, "echo $$ > pid; exec sleep 600");
     world.pid_in("pid");
@@ -228,7 +233,7 @@ fn job_without_room_to_wait_is_given_back() {
 #[test]
 fn unanswered_report_is_retried_with_later_ones() {
     let world = World::new("again", 4, GRACE);
-    world.leader.state().update = Mood::Fails;
+    world.leader.state().update = Behaviour::Fails;
     world.begin(1, "echo one");
     world.until("three attempts", |state| state.updates.len() >= 3);
     for fence in 2..=4 {
@@ -239,7 +244,7 @@ fn unanswered_report_is_retried_with_later_ones() {
     });
     let attempts = {
         let mut state = world.leader.state();
-        state.update = Mood::Answers;
+        state.update = Behaviour::Answers;
         state.updates.len()
     };
     world.until("an answer", |state| state.updates.len() > attempts);
@@ -254,7 +259,7 @@ fn unanswered_report_is_retried_with_later_ones() {
 }
 
 #[test]
-fn report_refused_as_stale_is_dropped_and_one_refused_for_now_is_kept() {
+fn stale_report_is_dropped_and_a_retryable_one_is_resent() {
     let world = World::new("stale", 2, GRACE);
     world.leader.state().refuse = Some((Fence(1), Code::StaleFence));
     world.begin(1, "true");
@@ -272,12 +277,12 @@ fn lost_worker_kills_commands_and_reregisters() {
     let former = world.worker().incarnation();
     world.begin(1, "trap '' TERM; echo $$ > pid; (setsid sh -c 'echo $$ > child; sleep 600; :' &); sleep 600; :");
     let (pid, child) = (world.pid_in("pid"), world.pid_in("child"));
-    world.leader.state().heartbeat = Mood::Supersedes;
+    world.leader.state().heartbeat = Behaviour::Supersedes;
     world.until("a second registration", |state| state.registrations.len() >= 2);
-    assert!(!lives(pid), "it registers anew only when its commands are gone");
+    assert!(!is_alive(pid), "it registers anew only when its commands are gone");
     {
         let mut state = world.leader.state();
-        state.heartbeat = Mood::Answers;
+        state.heartbeat = Behaviour::Answers;
         // Keep only acknowledged heartbeats.
         state.heartbeats.clear();
     }
@@ -287,18 +292,22 @@ fn lost_worker_kills_commands_and_reregisters() {
         let anew = &state.registrations[1];
         assert!(anew.gave_up == Some(former) && anew.incarnation > former);
     }
-    world.until("a heartbeat of the new start", State::newest_beats);
+    world.until("a heartbeat of the new start", State::newest_incarnation_has_heartbeat);
     let incarnation = world.worker().incarnation();
     let late = world.assignment(2, "echo late >> log");
-    world.tell(Notice::Begin { incarnation: former, assignment: late, deaths: Deaths::default() });
+    world.notify(Notice::Begin {
+        incarnation: former,
+        assignment: late,
+        deaths: Deaths::default(),
+    });
     let assignment = world.assignment(3, "echo anew >> log");
-    world.tell(Notice::Begin { incarnation, assignment, deaths: Deaths::default() });
+    world.notify(Notice::Begin { incarnation, assignment, deaths: Deaths::default() });
     assert_eq!(world.reported(1)[0].fence, Fence(3), "the first attempt is not reported");
     assert_eq!(world.file("log"), "anew\n");
 }
 
 #[test]
-fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back() {
+fn leaderless_worker_kills_commands_within_three_seconds_and_reregisters() {
     repeat("silence the leader of a worker", 3, silence_the_leader);
 }
 
@@ -307,10 +316,10 @@ fn silence_the_leader() -> Result<(), String> {
     let world = World::new("leaderless", 2, GRACE);
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
-    world.until("a heartbeat", State::newest_beats);
+    world.until("a heartbeat", State::newest_incarnation_has_heartbeat);
     let (silent_from, last_answered) = {
         let mut state = world.leader.state();
-        (state.register, state.heartbeat) = (Mood::Silent, Mood::Silent);
+        (state.register, state.heartbeat) = (Behaviour::Silent, Behaviour::Silent);
         (Moment::now(), state.heartbeats.last().unwrap().0)
     };
     world.gone(pid);
@@ -323,11 +332,11 @@ fn silence_the_leader() -> Result<(), String> {
     watchdog.assert(is_timely, Duration::from_millis(100), &failure)?;
     {
         let mut state = world.leader.state();
-        (state.register, state.heartbeat) = (Mood::Answers, Mood::Answers);
+        (state.register, state.heartbeat) = (Behaviour::Answers, Behaviour::Answers);
     }
     world.until("it registers anew", |state| {
         state.registrations.last().is_some_and(|registration| registration.gave_up.is_some())
-            && state.newest_beats()
+            && state.newest_incarnation_has_heartbeat()
     });
     world.begin(2, "echo back");
     assert_eq!(world.reported(1)[0].verdict.output, "back\n");
@@ -335,19 +344,19 @@ fn silence_the_leader() -> Result<(), String> {
 }
 
 #[test]
-fn report_of_work_done_goes_before_the_registration_that_would_undo_it() {
+fn pending_report_precedes_reregistration() {
     let world = World::new("first", 1, GRACE);
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     {
         let mut state = world.leader.state();
-        (state.heartbeat, state.update) = (Mood::Silent, Mood::Fails);
+        (state.heartbeat, state.update) = (Behaviour::Silent, Behaviour::Fails);
     }
     world.begin(1, "echo done");
     world.until("it has given up", |_| world.worker().incarnation() > Incarnation(1));
     world.leader.state().said.clear();
     {
         let mut state = world.leader.state();
-        (state.heartbeat, state.update) = (Mood::Answers, Mood::Answers);
+        (state.heartbeat, state.update) = (Behaviour::Answers, Behaviour::Answers);
     }
     world.until("it registers anew", |state| state.registrations.len() == 2);
     let state = world.leader.state();
@@ -356,7 +365,7 @@ fn report_of_work_done_goes_before_the_registration_that_would_undo_it() {
 }
 
 #[test]
-fn stop_lets_commands_end_and_gives_back_what_waits() {
+fn stop_finishes_running_commands_and_releases_queued_jobs() {
     let mut world = World::new("grace", 1, GRACE);
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
     world.pid_in("pid");
@@ -373,7 +382,7 @@ fn stop_lets_commands_end_and_gives_back_what_waits() {
 }
 
 #[test]
-fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
+fn stop_kills_and_releases_jobs_that_outlast_the_grace_period() {
     // Half of the grace period lies between SIGTERM and SIGKILL, and the trap must run within it.
     let mut world = World::new("overtime", 2, Duration::from_secs(6));
     world.begin(1, "trap '' TERM; echo $$ > deaf; while :; do sleep 0.1; done");
@@ -384,7 +393,7 @@ fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
     let pids = [world.pid_in("deaf"), world.pid_in("kind")];
     let report = world.stop();
     assert_eq!(report, (0, 2));
-    assert!(!pids.into_iter().any(lives));
+    assert!(!pids.into_iter().any(is_alive));
     assert_eq!(world.file("tidy"), "tidied\n");
     let state = world.leader.state();
     assert!(state.updates.is_empty(), "an attempt that was cut off is no verdict");
@@ -392,19 +401,20 @@ fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
 }
 
 #[test]
-fn stop_without_a_leader_ends_within_its_bounds_and_leaves_nothing_running() {
-    let mut world = World::without_notes("alone", Duration::from_millis(100));
+fn leaderless_stop_is_bounded_and_leaves_no_process() {
+    let mut world = World::without_saved_reports("alone", Duration::from_millis(100));
     world.begin(1, "echo $$ > pid; exec sleep 600");
     let pid = world.pid_in("pid");
     {
         let mut state = world.leader.state();
-        (state.heartbeat, state.update, state.release) = (Mood::Silent, Mood::Silent, Mood::Silent);
+        (state.heartbeat, state.update, state.release) =
+            (Behaviour::Silent, Behaviour::Silent, Behaviour::Silent);
     }
     let start = Moment::now();
     let report = world.stop();
     assert_eq!(report, (0, 1));
     assert!(Moment::now().since(start) < Duration::from_secs(6));
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
 }
 
 /// The worker knows that its new registrations failed, so it leaves as the old incarnation.
@@ -416,8 +426,8 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
     world.pid_in("pid");
     {
         let mut state = world.leader.state();
-        state.heartbeat = Mood::Supersedes;
-        state.register = Mood::Fails;
+        state.heartbeat = Behaviour::Supersedes;
+        state.register = Behaviour::Fails;
     }
     world.until("it asks to be registered", |state| state.registrations.len() > 1);
     world.stop();
@@ -429,7 +439,7 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
 /// The worker still sends its leave request, in case the leader receives it.
 #[test]
 fn stop_deregisters_despite_unanswered_registration() {
-    let state = State { register: Mood::Silent, ..State::default() };
+    let state = State { register: Behaviour::Silent, ..State::default() };
     let mut world = World::with("hung", 1, GRACE, state);
     world.until("it asks to be registered", |state| !state.registrations.is_empty());
     world.stop();
@@ -440,15 +450,15 @@ fn stop_deregisters_despite_unanswered_registration() {
 
 /// The leader may have registered the worker and assigned jobs that would never run.
 #[test]
-fn stop_while_it_registers_finds_out_and_leaves() {
-    let state = State { register: Mood::Loses, ..State::default() };
+fn stop_during_registration_waits_for_the_outcome_and_deregisters() {
+    let state = State { register: Behaviour::Loses, ..State::default() };
     let mut world = World::with("midway", 1, GRACE, state);
     world.until("it asks to be registered", |state| !state.registrations.is_empty());
     let stopping = world.stopping();
     let asked = world.leader.state().registrations.len();
     world.until("it asks on", |state| state.registrations.len() > asked);
     assert!(world.leader.state().releases.is_empty());
-    world.leader.state().register = Mood::Answers;
+    world.leader.state().register = Behaviour::Answers;
     assert_eq!(task::block_on(stopping), (0, 0));
     let state = world.leader.state();
     let release = state.releases.last().unwrap();
@@ -457,7 +467,7 @@ fn stop_while_it_registers_finds_out_and_leaves() {
 
 #[test]
 fn stop_of_an_idle_worker_is_quick() {
-    let mut world = World::without_notes("idle", GRACE);
+    let mut world = World::without_saved_reports("idle", GRACE);
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     let start = Moment::now();
     assert_eq!(world.stop(), (0, 0));
@@ -484,7 +494,7 @@ fn new_leader_gets_an_immediate_heartbeat() {
             let state = world.leader.state();
             (state.heartbeats.len(), state.heartbeats.last().unwrap().0)
         };
-        world.tell(Notice::Leader);
+        world.notify(Notice::Leader);
         world.until("another heartbeat", |state| state.heartbeats.len() > count);
         let since = world.leader.state().heartbeats[count].0.since(last);
         (since < Duration::from_millis(800)).then_some(())
@@ -513,7 +523,7 @@ fn guard_spawn_failure_is_reported_immediately() {
 }
 
 #[test]
-fn guard_that_never_lives_makes_the_worker_drain() {
+fn guard_that_always_exits_makes_the_worker_drain() {
     // `true` exits immediately, so it never works as a guard.
     let config = Config {
         worker: WorkerId::new("node-1").unwrap(),
@@ -533,7 +543,7 @@ fn guard_that_never_lives_makes_the_worker_drain() {
     let worker = Runner::start(config, Jobs::Commands(heard), leader.clone()).unwrap();
     let start = Moment::now();
     while !leader.state().heartbeats.iter().any(|beat| beat.2) {
-        assert!(Moment::now().since(start) < PATIENCE, "it takes jobs that it cannot run");
+        assert!(Moment::now().since(start) < WAIT_TIMEOUT, "it takes jobs that it cannot run");
         thread::sleep(Duration::from_millis(5));
     }
     task::block_on(worker.stop());

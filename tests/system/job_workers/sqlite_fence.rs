@@ -91,7 +91,7 @@ impl Bank {
     }
 
     /// Returns the jobs that the cluster lists as running on this worker.
-    fn holds(&self, client: &Client) -> Vec<JobView> {
+    fn running_jobs(&self, client: &Client) -> Vec<JobView> {
         let filter = Filter {
             status: Some(Status::Running),
             worker: Some(self.name.clone()),
@@ -155,7 +155,7 @@ fn store(path: &Path) -> Connection {
 }
 
 /// Counts pairs of writes to one row whose fence did not increase.
-fn fell(store: &Connection) -> i64 {
+fn fence_regressions(store: &Connection) -> i64 {
     let pairs = "SELECT count(*) FROM written one JOIN written two
          ON one.job = two.job AND one.rowid < two.rowid AND one.fence >= two.fence";
     store.query_row(pairs, [], |row| row.get(0)).unwrap()
@@ -179,7 +179,7 @@ fn late_report(client: &Client, job: &JobView) -> Option<Code> {
 }
 
 #[test]
-fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once() {
+fn fences_block_frozen_workers_and_each_effect_happens_once() {
     let cluster = Cluster::start("fence", 3, &["--slots", "0"]);
     let dir = StoreDir::new(&cluster);
     let path = dir.0.join("bank.db");
@@ -209,10 +209,10 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
         until("it runs several handlers", || (frozen.started(&ids) >= 4).then_some(()));
         frozen.freeze();
         store.execute_batch("ROLLBACK").unwrap();
-        let held = frozen.holds(&client);
+        let held = frozen.running_jobs(&client);
 
         // The other worker finishes all jobs, including those of the frozen worker.
-        let ended = client.wait(&ids, Some(harness::PATIENCE)).unwrap();
+        let ended = client.wait(&ids, Some(harness::WAIT_TIMEOUT)).unwrap();
         assert!(
             ended.iter().all(|job| job.as_ref().unwrap().status == Status::Completed),
             "{ended:?}"
@@ -227,7 +227,9 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
         }
 
         frozen.signal("CONT");
-        until("it writes late", || (frozen.refused() > before || fell(&store) > 0).then_some(()));
+        until("it writes late", || {
+            (frozen.refused() > before || fence_regressions(&store) > 0).then_some(())
+        });
         until("it registers anew", || {
             frozen.live(&client).filter(|worker| worker.incarnation > start)
         });
@@ -260,7 +262,11 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
     let sum: i64 =
         store.query_row("SELECT sum(amount) FROM effects", [], |row| row.get(0)).unwrap();
     assert_eq!(sum, submitted.iter().map(|(_, amount)| amount).sum::<i64>());
-    assert_eq!(fell(&store), 0, "writes under a fence that was not higher than the one before");
+    assert_eq!(
+        fence_regressions(&store),
+        0,
+        "writes under a fence that was not higher than the one before"
+    );
 
     println!(
         "late: {refused:?} writes refused by the store, {stale_reports} reports by the cluster"
@@ -271,7 +277,7 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
 /// B4, B5: jobs that completed after a backup run again after the restore, and the store accepts
 /// all their writes.
 #[test]
-fn store_refuses_no_write_after_a_restore() {
+fn store_accepts_all_writes_after_a_restore() {
     const PAYMENTS: i64 = 10;
     let mut cluster = Cluster::start("fence restore", 1, &["--slots", "0"]);
     let dir = StoreDir::new(&cluster);

@@ -8,14 +8,14 @@ use raftq::types::Fence;
 use raftq::worker::clock::Moment;
 use rustix::process::{Signal, kill_process};
 
-use super::world::{self, GRACE, Mood, World, lives};
+use super::world::{self, Behaviour, GRACE, World, is_alive};
 use crate::support::repeat::repeat;
 
-fn nobody_answers(world: &World) {
+fn silence_leader(world: &World) {
     let mut state = world.leader.state();
-    state.heartbeat = Mood::Silent;
-    state.update = Mood::Silent;
-    state.release = Mood::Silent;
+    state.heartbeat = Behaviour::Silent;
+    state.update = Behaviour::Silent;
+    state.release = Behaviour::Silent;
 }
 
 /// When all nodes stop at once, no leader receives the last results.
@@ -30,7 +30,7 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
     world.begin(2, "echo $$ > long; exec sleep 600");
     let pids = [world.pid_in("pid"), world.pid_in("long")];
-    nobody_answers(&world);
+    silence_leader(&world);
     let start = Moment::now();
     let stopping = world.stopping();
     world.touch("go");
@@ -43,9 +43,9 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
         return Err("the command was not reported within 0.8 s".into());
     }
     assert_eq!(report, (0, 1));
-    assert!(!pids.into_iter().any(lives));
+    assert!(!pids.into_iter().any(is_alive));
 
-    world.start_again();
+    world.restart();
     world.until("it registers", |state| !state.registrations.is_empty());
     {
         let state = world.leader.state();
@@ -60,7 +60,7 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
     // The results were delivered, so the next restart has nothing to report.
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     world.stop();
-    world.start_again();
+    world.restart();
     world.until("it registers once more", |state| !state.registrations.is_empty());
     let state = world.leader.state();
     assert!(state.updates.is_empty() && state.releases.is_empty(), "{:?}", state.said);
@@ -69,12 +69,12 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
 
 /// The leader may have assigned jobs that the worker never received, or that its guard killed.
 #[test]
-fn unacknowledged_idle_stop_is_resent() {
+fn unacknowledged_stop_of_an_idle_worker_is_resent() {
     let mut world = World::new("unheard-idle-stop", 1, Duration::from_millis(200));
     let former = world.worker().incarnation();
-    nobody_answers(&world);
+    silence_leader(&world);
     world.stop();
-    world.start_again();
+    world.restart();
     world.until("it registers", |state| !state.registrations.is_empty());
     let state = world.leader.state();
     assert_eq!(state.releases.first().map(|it| (it.incarnation, it.leaving)), Some((former, true)));
@@ -94,7 +94,7 @@ fn interrupted_stop_is_reported_after_restart() {
     kill_process(pid, Signal::KILL).unwrap();
     task::block_on(stopping);
     std::fs::write(world.folder.join("worker"), kept).unwrap();
-    world.start_again();
+    world.restart();
     world.until("it registers", |state| !state.registrations.is_empty());
     let state = world.leader.state();
     assert_eq!(state.releases[0].incarnation, former);
@@ -104,7 +104,7 @@ fn interrupted_stop_is_reported_after_restart() {
 /// A service manager signals every process of a unit, so the command may exit before the node
 /// receives the signal.
 #[test]
-fn command_ended_by_a_signal_shortly_before_a_stop_is_given_back() {
+fn command_signalled_just_before_a_stop_is_released() {
     for (name, script) in [
         ("signalled", "echo $$ > pid; exec sleep 600"),
         ("shell", "trap 'exit 143' TERM; echo $$ > pid; while :; do sleep 0.05; done"),
@@ -133,7 +133,7 @@ fn command_ended_by_a_signal_shortly_before_a_stop_is_given_back() {
 }
 
 #[test]
-fn command_ended_by_a_signal_during_a_stop_is_given_back_and_a_failure_is_reported() {
+fn stop_releases_signalled_commands_and_reports_failures() {
     let mut world = World::new("signalled-late", 2, GRACE);
     world.begin(1, "echo $$ > pid; exec sleep 600");
     world.begin(2, "echo $$ > other; while [ ! -e go ]; do sleep 0.01; done; exit 7");
@@ -151,7 +151,7 @@ fn command_ended_by_a_signal_during_a_stop_is_given_back_and_a_failure_is_report
 }
 
 #[test]
-fn command_ended_by_a_signal_while_the_node_lives_on_has_failed() {
+fn command_signalled_without_a_stop_fails() {
     let world = World::new("signalled-alone", 1, GRACE);
     world.begin(1, "kill -TERM $$; sleep 600");
     let report = &world.reported(1)[0];
@@ -161,17 +161,17 @@ fn command_ended_by_a_signal_while_the_node_lives_on_has_failed() {
 
 /// Otherwise the leader would immediately assign the same jobs to this worker again.
 #[test]
-fn jobs_are_given_back_only_once_the_leader_knows_that_none_are_taken() {
+fn jobs_are_released_only_after_the_drain_is_acknowledged() {
     let mut world = World::new("ping-pong", 1, GRACE);
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done");
     world.pid_in("pid");
     world.begin(2, "echo never >> log");
-    world.leader.state().heartbeat = Mood::Fails;
+    world.leader.state().heartbeat = Behaviour::Fails;
     let stopping = world.stopping();
     let beats = |state: &world::State| state.heartbeats.iter().filter(|beat| beat.2).count();
     world.until("it says in vain that it drains", |state| beats(state) >= 3);
     assert!(world.leader.state().releases.is_empty());
-    world.leader.state().heartbeat = Mood::Answers;
+    world.leader.state().heartbeat = Behaviour::Answers;
     world.until("what waits is given back", |state| state.released() == [2]);
     world.touch("go");
     task::block_on(stopping);
@@ -180,7 +180,7 @@ fn jobs_are_given_back_only_once_the_leader_knows_that_none_are_taken() {
 
 /// The job may have killed those workers. If it runs alone, no other job loses an attempt.
 #[test]
-fn job_that_workers_died_with_twice_begins_later_and_alone() {
+fn job_with_two_worker_deaths_starts_late_and_in_isolation() {
     let world = World::new("apart", 3, GRACE);
     let deaths = Deaths { count: 2, longest_ms: 0 };
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
@@ -192,7 +192,7 @@ fn job_that_workers_died_with_twice_begins_later_and_alone() {
     world.begin(3, "echo never >> log");
     world.until("the others go back", |state| state.released() == [2, 3]);
     let suspect = world.pid_in("suspect");
-    assert!(lives(suspect));
+    assert!(is_alive(suspect));
     world.touch("go");
     assert_eq!(world.reported(1)[0].fence, Fence(1));
     world.until("it takes jobs again", |state| state.heartbeats.last().is_some_and(|beat| !beat.2));
@@ -203,7 +203,7 @@ fn job_that_workers_died_with_twice_begins_later_and_alone() {
 
 /// A job that had not started cannot have killed the guard.
 #[test]
-fn guard_death_releases_waiting_jobs_without_an_attempt() {
+fn guard_death_releases_queued_jobs_without_using_an_attempt() {
     let world = World::new("unbegun", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $PPID > guard; exec sleep 600");
@@ -222,7 +222,7 @@ fn guard_death_releases_waiting_jobs_without_an_attempt() {
 }
 
 #[test]
-fn guard_that_a_job_on_probation_kills_costs_its_neighbours_nothing() {
+fn guard_killed_by_a_job_on_probation_uses_no_attempt_of_other_jobs() {
     let world = World::new("culprit", 2, GRACE);
     world.begin(1, "echo $$ > pid; exec sleep 600");
     world.pid_in("pid");

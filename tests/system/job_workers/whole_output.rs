@@ -14,7 +14,7 @@ fn numbers(count: u32) -> String {
 }
 
 #[test]
-fn long_output_is_whole_and_apart() {
+fn long_output_is_complete_with_separate_streams() {
     let cluster = Cluster::start("whole output", 3, &[]);
     let (out, err) = (numbers(100_000), numbers(9000) + "warning\n");
     let waited = bash(&cluster, &format!("raftq submit --wait -- sh -c '{LONG}'"));

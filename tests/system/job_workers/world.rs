@@ -20,16 +20,16 @@ use raftq::worker::clock::Moment;
 use raftq::worker::runner::{Config, Host, Jobs, Runner};
 use rustix::process::Pid;
 
-pub(crate) use super::guard_fixture::lives;
+pub(crate) use super::guard_fixture::is_alive;
 use super::guard_fixture::until;
 use crate::support::binary::raftq_binary;
 
 /// Timeout for every wait.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the fake leader responds to a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Mood {
+pub(crate) enum Behaviour {
     #[default]
     Answers,
     /// Rejects the request with a retryable error.
@@ -50,10 +50,10 @@ pub(crate) struct State {
     pub heartbeats: Vec<(Moment, Incarnation, bool)>,
     pub updates: Vec<Vec<StatusUpdate>>,
     pub releases: Vec<Release>,
-    pub register: Mood,
-    pub heartbeat: Mood,
-    pub update: Mood,
-    pub release: Mood,
+    pub register: Behaviour,
+    pub heartbeat: Behaviour,
+    pub update: Behaviour,
+    pub release: Behaviour,
     /// Reports with this fence are rejected with this code.
     pub refuse: Option<(Fence, Code)>,
 }
@@ -82,8 +82,8 @@ impl State {
 #[derive(Clone, Default)]
 pub(crate) struct Leader(pub Arc<Mutex<State>>);
 
-/// The current incarnation, according to a `Mood::Supersedes` response.
-pub(crate) const STANDING: Incarnation = Incarnation(1 << 40);
+/// The current incarnation, according to a `Behaviour::Supersedes` response.
+pub(crate) const CURRENT_INCARNATION: Incarnation = Incarnation(1 << 40);
 
 impl Leader {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -93,7 +93,7 @@ impl Leader {
 
 impl State {
     /// Records a request. Returns how to respond, and the reply to send on success.
-    fn hear(&mut self, request: Request) -> (Mood, Reply) {
+    fn record_request(&mut self, request: Request) -> (Behaviour, Reply) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "a node's worker sends nothing else")]
         match request {
             // A busy worker repeats its registration, to ask for long leases.
@@ -140,7 +140,7 @@ impl State {
         self.said.last().is_some_and(|said| said.ends_with("leaving true"))
     }
 
-    pub(crate) fn newest_beats(&self) -> bool {
+    pub(crate) fn newest_incarnation_has_heartbeat(&self) -> bool {
         let newest = self.registrations.last().map(|it| it.incarnation);
         self.heartbeats.last().is_some_and(|beat| Some(beat.1) == newest)
     }
@@ -152,16 +152,16 @@ impl Host for Leader {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, Error>> {
-        let (mood, yes) = self.state().hear(request);
+        let (mood, yes) = self.state().record_request(request);
         let unknown = Err(Error::Unknown(Box::default()));
         let answer = match mood {
-            Mood::Answers => Ok(yes),
-            Mood::Fails => Err(Error::NoLeader(Box::default())),
-            Mood::Loses => unknown,
-            Mood::Silent => return task::sleep(timeout).map(|()| unknown).boxed(),
-            Mood::Supersedes => {
+            Behaviour::Answers => Ok(yes),
+            Behaviour::Fails => Err(Error::NoLeader(Box::default())),
+            Behaviour::Loses => unknown,
+            Behaviour::Silent => return task::sleep(timeout).map(|()| unknown).boxed(),
+            Behaviour::Supersedes => {
                 let over = Refusal::new(Code::FailedPrecondition, "over");
-                let refusal = Box::new(Refusal { incarnation: Some(STANDING), ..over });
+                let refusal = Box::new(Refusal { incarnation: Some(CURRENT_INCARNATION), ..over });
                 Err(Error::Refused { refusal, story: Box::default() })
             }
         };
@@ -187,12 +187,12 @@ impl World {
     }
 
     /// The worker saves no reports, so the duration of its stop does not depend on `fsync`.
-    pub(crate) fn without_notes(name: &str, grace: Duration) -> Self {
+    pub(crate) fn without_saved_reports(name: &str, grace: Duration) -> Self {
         Self::configured(name, 1, grace, State::default(), |config| config.notes = None)
     }
 
     /// Each guard appends its start time, in nanoseconds, to the file `starts`.
-    pub(crate) fn with_noted_guards(name: &str) -> Self {
+    pub(crate) fn with_recorded_guard_starts(name: &str) -> Self {
         let script = r#"date +%s%N >> "$1/starts"; exec "$0" guard"#;
         let folder = Self::folder(name).display().to_string();
         let args = ["-c", script, raftq_binary(), &folder];
@@ -237,7 +237,7 @@ impl World {
     }
 
     /// Simulates a node restart, and resets the fake leader.
-    pub(crate) fn start_again(&mut self) {
+    pub(crate) fn restart(&mut self) {
         assert!(self.worker.is_none(), "it runs still");
         *self.leader.state() = State::default();
         let first = self.config.first;
@@ -253,14 +253,14 @@ impl World {
     pub(crate) fn until(&self, what: &str, mut holds: impl FnMut(&State) -> bool) {
         let start = Moment::now();
         while !holds(&self.leader.state()) {
-            if Moment::now().since(start) >= PATIENCE {
+            if Moment::now().since(start) >= WAIT_TIMEOUT {
                 panic!("in vain: {what}; said: {:?}", self.leader.state().said);
             }
             thread::sleep(Duration::from_millis(2));
         }
     }
 
-    pub(crate) fn tell(&self, notice: Notice) {
+    pub(crate) fn notify(&self, notice: Notice) {
         task::block_on(self.notices.send(notice)).unwrap();
     }
 
@@ -285,11 +285,11 @@ impl World {
 
     pub(crate) fn offer(&self, assignment: Assignment, deaths: Deaths) {
         let incarnation = self.worker().incarnation();
-        self.tell(Notice::Begin { incarnation, assignment, deaths });
+        self.notify(Notice::Begin { incarnation, assignment, deaths });
     }
 
     /// Checks the registration of the incarnation after `former`, and runs a job under it.
-    pub(crate) fn begins_as_new(
+    pub(crate) fn assert_reregisters(
         &self,
         fence: u64,
         former: Incarnation,
@@ -313,7 +313,7 @@ impl World {
     pub(crate) fn end(&self, fence: u64) {
         let incarnation = self.worker().incarnation();
         let job = JobId([u8::try_from(fence).unwrap(); 16]);
-        self.tell(Notice::End { incarnation, job, fence: Fence(fence), waits_again: false });
+        self.notify(Notice::End { incarnation, job, fence: Fence(fence), waits_again: false });
     }
 
     pub(crate) fn reported(&self, count: usize) -> Vec<StatusUpdate> {
@@ -334,7 +334,7 @@ impl World {
     }
 
     pub(crate) fn gone(&self, pid: Pid) {
-        self.until(&format!("{pid:?} is gone"), |_| !lives(pid));
+        self.until(&format!("{pid:?} is gone"), |_| !is_alive(pid));
     }
 
     pub(crate) fn file(&self, name: &str) -> String {

@@ -26,12 +26,12 @@ use crate::support::samples::{Any, samples};
 const NOW: Millis = Millis(1_700_000_000_000);
 
 /// A cluster's token set.
-struct Ring {
+struct TokenSet {
     machine: Machine,
     rng: fastrand::Rng,
 }
 
-impl Ring {
+impl TokenSet {
     /// Creates the empty set of a new cluster, which requires tokens.
     fn new() -> Self {
         let mut machine = Machine::new();
@@ -76,7 +76,7 @@ fn hello(token: &Secret) -> Hello {
 
 fn with(node: &Node, token: &Secret) -> Client {
     let mut client = Client::greeting(node.addr, &hello(token));
-    let greeting = client.greeted();
+    let greeting = client.read_greeting();
     assert!(matches!(greeting, raftq::wire::hello::Greeting::Welcome(_)), "{greeting:?}");
     client
 }
@@ -126,7 +126,7 @@ fn refused(client: &mut Client, request: &Request) -> Option<Code> {
 /// Rule S10.
 #[test]
 fn requests_follow_the_role_table() {
-    let mut ring = Ring::new();
+    let mut ring = TokenSet::new();
     let tokens = Role::ALL.map(|role| (role, ring.add(role, |new| new.commands = true)));
     let node = ring.start();
     let requests = requests();
@@ -156,7 +156,7 @@ fn requests_follow_the_role_table() {
 /// Submitting commands is a separate right, and a scoped token is valid only for its queues.
 #[test]
 fn scoped_payload_token_allows_nothing_else() {
-    let mut ring = Ring::new();
+    let mut ring = TokenSet::new();
     let queues: Vec<QueuePattern> = vec!["mail.*".parse().unwrap()];
     let bound = ring.add(Role::Submitter, |new| new.queues.clone_from(&queues));
     let shell = ring.add(Role::Submitter, |new| new.commands = true);
@@ -203,7 +203,7 @@ fn scoped_payload_token_allows_nothing_else() {
 /// Other queues are filtered out of a response, whichever code produced it.
 #[test]
 fn responses_hide_queues_outside_the_token_scope() {
-    let mut ring = Ring::new();
+    let mut ring = TokenSet::new();
     let bound = ring.add(Role::Reader, |new| new.queues = vec!["mail".parse().unwrap()]);
     let node = ring.start();
     let mut client = with(&node, &bound);
@@ -234,8 +234,8 @@ fn responses_hide_queues_outside_the_token_scope() {
 
 /// Rule S9: revoking a token ends its sessions, including their parked requests.
 #[test]
-fn revoked_token_ends_its_sessions_at_once_and_others_go_on() {
-    let mut ring = Ring::new();
+fn revoking_a_token_closes_only_its_sessions() {
+    let mut ring = TokenSet::new();
     let (gone, stays) = (ring.add(Role::Worker, |_| {}), ring.add(Role::Worker, |_| {}));
     let node = ring.start();
     let mut clients = [with(&node, &gone), with(&node, &stays)];
@@ -259,7 +259,7 @@ fn revoked_token_ends_its_sessions_at_once_and_others_go_on() {
 /// test calls [`Auth::admit`] directly as a remote caller.
 #[test]
 fn only_expired_tokens_get_a_distinct_error() {
-    let mut ring = Ring::new();
+    let mut ring = TokenSet::new();
     let known = ring.add(Role::Admin, |_| {});
     let old = ring.add(Role::Admin, |new| new.expires_ms = Some(NOW));
     let auth = Auth::new(Trust::default(), ring.keys());
@@ -281,7 +281,7 @@ fn only_expired_tokens_get_a_distinct_error() {
 
 #[test]
 fn text_commands_check_permissions() {
-    let mut ring = Ring::new();
+    let mut ring = TokenSet::new();
     let (reader, worker) = (ring.add(Role::Reader, |_| {}), ring.add(Role::Worker, |_| {}));
     let node = ring.start();
     for (verb, _, _, example) in VERBS.iter().filter(|(verb, ..)| *verb != "auth") {

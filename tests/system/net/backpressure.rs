@@ -28,7 +28,7 @@ fn assert_submit_is_rejected(client: &mut Client) {
 }
 
 #[test]
-fn each_request_is_one_proposal_until_it_is_answered() {
+fn each_request_holds_one_proposal_slot_until_answered() {
     let single: fn(u32) -> Request = |n| Request::SubmitJob(job(n));
     let batch: fn(u32) -> Request = |n| Request::SubmitBatch(vec![job(2 * n), job(2 * n + 1)]);
     for request in [single, batch] {
@@ -55,7 +55,7 @@ fn proposals_stay_pending_after_their_client_has_left() {
 }
 
 #[test]
-fn workers_cancels_and_reads_pass_pending_proposals() {
+fn worker_requests_cancels_and_reads_bypass_pending_proposals() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let _pending = fill(&node, &mut client, |n| Request::SubmitJob(job(n)));

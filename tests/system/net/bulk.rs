@@ -64,7 +64,7 @@ fn received(node: &Node) {
     assert_eq!((from, meta.index), (NodeId(1), Index(INDEX)));
 }
 
-fn assert_whole(sender: &Node, files: &Files) {
+fn assert_received_intact(sender: &Node, files: &Files) {
     let sent = sender.shared.snapshots.newest().unwrap();
     let state = files.0.lock().unwrap();
     let (file, bytes) = state.partial.as_ref().unwrap();
@@ -80,13 +80,13 @@ fn transfer_completes_and_notifies_both_nodes() {
     decide(&receiver, Offer::Wanted);
     received(&receiver);
     assert_eq!(outcome(&sender), Ok(Index(INDEX)));
-    assert_whole(&sender, &files);
+    assert_received_intact(&sender, &files);
     assert_eq!(receiver.metrics().snapshots_received.value(), 1);
     assert_eq!(sender.metrics().snapshots_sent.value(), 1);
 }
 
 #[test]
-fn snapshot_cut_half_way_goes_on_where_it_broke() {
+fn interrupted_snapshot_transfer_resumes() {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy_addr = proxy.local_addr().unwrap().to_string();
     let size = 40 * CHUNK_BYTES;
@@ -110,7 +110,7 @@ fn snapshot_cut_half_way_goes_on_where_it_broke() {
     decide(&receiver, Offer::Wanted);
     received(&receiver);
     assert_eq!(outcome(&sender), Ok(Index(INDEX)));
-    assert_whole(&sender, &files);
+    assert_received_intact(&sender, &files);
     let begun_at = files.0.lock().unwrap().begun_at.clone();
     assert!(matches!(begun_at.as_slice(), [0, resumed] if *resumed >= 3_000_000), "{begun_at:?}");
     assert_eq!(sender.metrics().snapshots_resumed.value(), 1);
@@ -148,7 +148,7 @@ fn forward(
 }
 
 #[test]
-fn snapshot_that_is_held_already_counts_as_sent() {
+fn snapshot_that_the_receiver_already_has_counts_as_sent() {
     let (sender, receiver, files) = sender_and_receiver(CHUNK_BYTES, None);
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
     decide(&receiver, Offer::Held);
@@ -176,7 +176,7 @@ fn receiver_declines_with_a_reason() {
 }
 
 #[test]
-fn snapshot_that_does_not_reach_far_enough_is_not_sent() {
+fn snapshot_below_the_required_index_is_not_sent() {
     let (sender, _receiver, _) = sender_and_receiver(CHUNK_BYTES, None);
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX + 1));
     let reason = outcome(&sender).unwrap_err().expect("a reason");
@@ -184,7 +184,7 @@ fn snapshot_that_does_not_reach_far_enough_is_not_sent() {
 }
 
 #[test]
-fn transfer_is_broken_off_on_request() {
+fn transfer_can_be_aborted() {
     let (sender, receiver, _) = sender_and_receiver(CHUNK_BYTES, None);
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
     sender.net().abort_snapshot(NodeId(2));
@@ -220,7 +220,7 @@ fn superseded_transfer_reports_one_result() {
 }
 
 #[test]
-fn node_that_is_down_is_given_up_after_some_attempts() {
+fn transfer_to_a_dead_node_fails_after_five_attempts() {
     let (sender, receiver, _) = sender_and_receiver(CHUNK_BYTES, None);
     drop(receiver);
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
@@ -265,7 +265,7 @@ fn aborted_transfer_counts_as_sent_only_after_its_last_chunk() {
 }
 
 #[test]
-fn sender_keeps_a_window_ahead_of_what_is_acknowledged_and_no_more() {
+fn unacknowledged_bytes_are_limited_to_the_window() {
     let (_sender, mut receiver, id) = transfer_to_test(20);
     let window = usize::try_from(WINDOW_BYTES).unwrap() / CHUNK_BYTES;
     let mut next = 0;
@@ -301,7 +301,7 @@ fn accepted(node: &Node) -> (Client, [u8; 16], u64) {
 }
 
 #[test]
-fn chunk_out_of_place_is_declined() {
+fn out_of_order_chunk_is_declined() {
     let node = Plan::of_two().start();
     let (mut peer, id, _) = accepted(&node);
     let data = vec![0; 10].into();
@@ -313,7 +313,7 @@ fn chunk_out_of_place_is_declined() {
 }
 
 #[test]
-fn sender_that_goes_while_the_whole_file_is_checked_takes_nothing_with_it() {
+fn sender_disconnect_during_verification_keeps_the_snapshot() {
     let (release, hold) = crossbeam_channel::bounded(1);
     let plan = Plan::of_two();
     plan.files.0.lock().unwrap().hold = Some(hold);

@@ -9,7 +9,7 @@ use raftq::types::Ticks;
 use raftq::web::site::{Pages, SiteConfig};
 
 use crate::support::http;
-use crate::support::net_client::{connect, exchange, rest};
+use crate::support::net_client::{connect, exchange, read_until_closed};
 use crate::support::net_node::{Node, Plan};
 
 fn get(node: &Node, request: &str) -> String {
@@ -60,7 +60,7 @@ fn metrics_use_prometheus_text_format() {
 }
 
 #[test]
-fn head_has_no_body_and_other_methods_and_paths_are_refused() {
+fn head_has_no_body_and_unknown_methods_and_paths_are_rejected() {
     let node = Node::start();
     let head = get(&node, "HEAD /metrics HTTP/1.1\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
@@ -78,14 +78,14 @@ fn head_has_no_body_and_other_methods_and_paths_are_refused() {
 }
 
 #[test]
-fn head_that_never_ends_is_too_long() {
+fn endless_headers_get_431() {
     let node = Node::start();
     let endless = format!("GET / HTTP/1.1\r\nA: {}", "b".repeat(80_000));
     assert!(get(&node, &endless).starts_with("HTTP/1.1 431"));
 }
 
 #[test]
-fn bytes_after_a_request_are_no_commands() {
+fn bytes_after_an_http_request_are_not_text_commands() {
     let node = Node::start();
     let answer = get(&node, "GET /healthz HTTP/1.1\r\n\r\nping\nversion\n");
     assert!(!answer.contains("pong") && !answer.contains("version="), "{answer}");
@@ -103,11 +103,11 @@ fn request_in_pieces_is_understood() {
         stream.write_all(piece.as_bytes()).unwrap();
         stream.flush().unwrap();
     }
-    assert!(rest(&mut stream).starts_with(b"HTTP/1.1 200 OK"));
+    assert!(read_until_closed(&mut stream).starts_with(b"HTTP/1.1 200 OK"));
 }
 
 #[test]
-fn readiness_follows_the_view_and_health_the_raft_thread() {
+fn readyz_tracks_the_cluster_view_and_healthz_the_raft_thread() {
     let node = Node::start();
     assert!(get(&node, "GET /readyz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200"));
     node.publish(|view| view.ready = false);
@@ -126,7 +126,7 @@ fn readiness_follows_the_view_and_health_the_raft_thread() {
 
 /// RFC 9112 §3.2 and §3.2.2, RFC 9110 §6.6.1.
 #[test]
-fn a_whole_url_is_taken_two_hosts_are_not_and_every_answer_has_a_date() {
+fn absolute_url_is_accepted_duplicate_host_is_rejected_and_date_is_set() {
     let node = Node::start();
     for (request, status) in [
         ("GET http://127.0.0.1:1/readyz HTTP/1.1\r\nHost: x\r\n\r\n", "200"),

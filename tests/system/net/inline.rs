@@ -15,42 +15,42 @@ use crate::support::net_node::{LONG, Node, Plan, waiter};
 
 /// An inline runner that accepts or declines everything, and reports each offer.
 #[derive(Debug)]
-struct Busybody {
+struct RecordingRunner {
     takes: bool,
-    told: Sender<Brought>,
+    told: Sender<Offered>,
 }
 
 /// An offer to the runner. The value is `None` if the runner declined it.
 #[derive(Debug)]
-enum Brought {
+enum Offered {
     Ask(Option<Ask>),
     Peer(Option<PeerEvent>),
 }
 
-impl InlineRunner for Busybody {
+impl InlineRunner for RecordingRunner {
     fn peer(&self, event: PeerEvent) -> Option<PeerEvent> {
         let (taken, left) = if self.takes { (Some(event), None) } else { (None, Some(event)) };
-        self.told.send(Brought::Peer(taken)).unwrap();
+        self.told.send(Offered::Peer(taken)).unwrap();
         left
     }
 
     fn ask(&self, ask: Ask) -> Option<Ask> {
         let (taken, left) = if self.takes { (Some(ask), None) } else { (None, Some(ask)) };
-        self.told.send(Brought::Ask(taken)).unwrap();
+        self.told.send(Offered::Ask(taken)).unwrap();
         left
     }
 }
 
-fn with_runner(takes: bool) -> (Node, Receiver<Brought>) {
+fn with_runner(takes: bool) -> (Node, Receiver<Offered>) {
     let node = Plan::of_two().start();
     let (told, brought) = unbounded();
-    node.shared.inbox.set_inline(Box::new(Busybody { takes, told }));
+    node.shared.inbox.set_inline(Box::new(RecordingRunner { takes, told }));
     (node, brought)
 }
 
-fn ask(brought: &Receiver<Brought>) -> Ask {
+fn ask(brought: &Receiver<Offered>) -> Ask {
     let brought = brought.recv_timeout(LONG).expect("an ask");
-    let Brought::Ask(Some(ask)) = brought else { panic!("{brought:?}") };
+    let Offered::Ask(Some(ask)) = brought else { panic!("{brought:?}") };
     ask
 }
 
@@ -59,7 +59,7 @@ fn get_job() -> Request {
 }
 
 #[test]
-fn lone_ask_is_run_inline_and_answered() {
+fn single_request_is_handled_inline() {
     let (node, brought) = with_runner(true);
     let mut client = Client::connect(node.addr);
     client.send(7, &Request::SubmitJob(job(1)));
@@ -70,7 +70,7 @@ fn lone_ask_is_run_inline_and_answered() {
 }
 
 #[test]
-fn submits_that_come_together_are_one_ask_and_other_requests_go_to_their_lanes() {
+fn pipelined_submits_are_merged_and_other_requests_are_queued() {
     let (node, brought) = with_runner(true);
     let mut client = Client::connect(node.addr);
     let submits = |corr| encoded(&Request::SubmitJob(job(corr)).to_frame(corr));
@@ -87,21 +87,21 @@ fn submits_that_come_together_are_one_ask_and_other_requests_go_to_their_lanes()
 }
 
 #[test]
-fn ask_that_is_given_back_waits_in_its_lane() {
+fn request_declined_inline_is_queued() {
     let (node, brought) = with_runner(false);
     let mut client = Client::connect(node.addr);
     client.send(1, &get_job());
     waiter(node.read());
-    assert!(matches!(brought.recv_timeout(LONG), Ok(Brought::Ask(None))));
+    assert!(matches!(brought.recv_timeout(LONG), Ok(Offered::Ask(None))));
 }
 
 #[test]
-fn message_with_another_behind_it_goes_to_its_lane() {
+fn pipelined_peer_message_is_queued() {
     let (node, brought) = with_runner(true);
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     peer.send_frame(&message(1, 10).to_frame());
     let taken = brought.recv_timeout(LONG).expect("a message");
-    let Brought::Peer(Some(PeerEvent::Message { from, dir, .. })) = taken else {
+    let Offered::Peer(Some(PeerEvent::Message { from, dir, .. })) = taken else {
         panic!("{taken:?}")
     };
     assert_eq!((from, dir), (NodeId(2), DirId([2; 16])));
@@ -114,17 +114,17 @@ fn message_with_another_behind_it_goes_to_its_lane() {
     let PeerEvent::Message { message: first, .. } = lane else { panic!("{lane:?}") };
     assert_eq!(first, message(2, 10));
     let last = brought.recv_timeout(LONG).expect("the last");
-    let Brought::Peer(Some(PeerEvent::Message { message: last, .. })) = last else {
+    let Offered::Peer(Some(PeerEvent::Message { message: last, .. })) = last else {
         panic!("{last:?}")
     };
     assert_eq!(last, message(3, 10), "nothing is behind it");
 }
 
 #[test]
-fn message_that_is_given_back_waits_in_its_lane() {
+fn peer_message_declined_inline_is_queued() {
     let (node, brought) = with_runner(false);
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     peer.send_frame(&message(1, 10).to_frame());
     assert!(node.outlets.peers.recv_timeout(LONG).is_ok());
-    assert!(matches!(brought.recv_timeout(LONG), Ok(Brought::Peer(None))));
+    assert!(matches!(brought.recv_timeout(LONG), Ok(Offered::Peer(None))));
 }

@@ -11,10 +11,12 @@ use raftq::wire::hello::{Greeting, Reject};
 use raftq::wire::hello::{Hello, Role};
 use raftq::wire::message::Code;
 
-use crate::support::net_client::{Client, connect, encoded, exchange, peer_hello, rest};
+use crate::support::net_client::{
+    Client, connect, encoded, exchange, peer_hello, read_until_closed,
+};
 use crate::support::net_node::{LONG, Node, Plan, configuration, dir_of, now, until};
 
-fn hasty(change: impl FnOnce(&mut Patience)) -> Node {
+fn node_with_timeouts(change: impl FnOnce(&mut Patience)) -> Node {
     let mut patience = Patience::default();
     change(&mut patience);
     Plan { patience, ..Plan::default() }.start()
@@ -22,13 +24,13 @@ fn hasty(change: impl FnOnce(&mut Patience)) -> Node {
 
 #[test]
 fn silent_connection_is_closed_at_the_deadline() {
-    let node = hasty(|patience| {
+    let node = node_with_timeouts(|patience| {
         patience.first_byte = Duration::from_millis(50);
         patience.shell = Duration::from_millis(200);
     });
     let mut silent: Vec<_> = (0..20).map(|_| connect(node.addr)).collect();
     for stream in &mut silent {
-        assert_eq!(rest(stream), b"");
+        assert_eq!(read_until_closed(stream), b"");
     }
     assert_eq!(node.metrics().connections_silent.value(), 20);
     until("every place is given back", || node.metrics().connections_open.value() == 0);
@@ -47,7 +49,7 @@ fn unknown_first_byte_closes_silently() {
 }
 
 #[test]
-fn tls_hello_closes_silently() {
+fn tls_hello_on_a_plain_port_closes_silently() {
     let node = Node::start();
     assert_eq!(exchange(node.addr, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"), b"");
 }
@@ -64,8 +66,8 @@ fn translated_line_endings_in_preamble_are_reported() {
 }
 
 #[test]
-fn hello_that_does_not_come_is_cut_off() {
-    let node = hasty(|patience| patience.handshake = Duration::from_millis(50));
+fn incomplete_handshake_times_out() {
+    let node = node_with_timeouts(|patience| patience.handshake = Duration::from_millis(50));
     for unfinished in [&PREAMBLE[..3], &PREAMBLE[..], &[&PREAMBLE[..], &[0, 0, 0, 9]].concat()] {
         assert_eq!(exchange(node.addr, unfinished), b"");
     }
@@ -73,7 +75,7 @@ fn hello_that_does_not_come_is_cut_off() {
 }
 
 #[test]
-fn frame_that_claims_four_gigabytes_is_refused_by_its_length() {
+fn four_gigabyte_length_prefix_is_rejected() {
     let node = Node::start();
     let claim = [0xFF, 0xFF, 0xFF, 0xFF, 1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
     let answer = exchange(node.addr, &[&PREAMBLE[..], &claim].concat());
@@ -88,7 +90,7 @@ fn frame_that_claims_four_gigabytes_is_refused_by_its_length() {
 }
 
 #[test]
-fn frame_above_the_limit_before_the_handshake_is_refused() {
+fn frame_above_the_limit_before_the_handshake_is_rejected() {
     let node = Node::start();
     let mut hello = Hello::client("x").to_frame(1);
     hello.body = vec![0; 4097].into();
@@ -97,7 +99,7 @@ fn frame_above_the_limit_before_the_handshake_is_refused() {
 }
 
 #[test]
-fn damaged_frame_ends_its_connection_with_the_reason() {
+fn corrupt_frame_closes_the_connection_with_a_reason() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let mut bytes = encoded(&raftq::wire::message::Request::Ping.to_frame(3));
@@ -110,8 +112,8 @@ fn damaged_frame_ends_its_connection_with_the_reason() {
 }
 
 #[test]
-fn frame_that_does_not_end_is_cut_off_and_a_fast_one_is_not() {
-    let node = hasty(|patience| patience.frame = Duration::from_millis(100));
+fn incomplete_frame_times_out_but_an_idle_connection_does_not() {
+    let node = node_with_timeouts(|patience| patience.frame = Duration::from_millis(100));
     let mut slow = Client::connect(node.addr);
     let mut idle = Client::connect(node.addr);
     let started = now();
@@ -124,7 +126,7 @@ fn frame_that_does_not_end_is_cut_off_and_a_fast_one_is_not() {
 }
 
 #[test]
-fn megabyte_of_noise_is_harmless() {
+fn megabyte_of_garbage_is_harmless() {
     let node = Node::start();
     let mut good = Client::connect(node.addr);
     fastrand::seed(7);
@@ -172,7 +174,7 @@ fn rejected_caller_gets_a_reason_and_hint() {
 }
 
 #[test]
-fn full_node_refuses_clients_and_still_takes_its_peers() {
+fn full_node_rejects_clients_but_accepts_peers() {
     let node = Plan { connections_max: 3, ..Plan::of_two() }.start();
     let mut clients: Vec<Client> = (0..3).map(|_| Client::connect(node.addr)).collect();
     let reject = Client::greeting(node.addr, &Hello::client("one more")).rejected();
@@ -186,7 +188,7 @@ fn full_node_refuses_clients_and_still_takes_its_peers() {
 
 /// Otherwise the node's jobs could not finish, and monitoring would report the node as down.
 #[test]
-fn full_node_still_takes_workers_of_nodes_and_a_few_people() {
+fn full_node_reserves_connections_for_workers_and_operators() {
     let patience = Patience { first_byte: LONG, text_pause: LONG, ..Patience::default() };
     let node = Plan { connections_max: 1, patience, ..Plan::of_two() }.start();
     let mut client = Client::connect(node.addr);
@@ -194,7 +196,7 @@ fn full_node_still_takes_workers_of_nodes_and_a_few_people() {
     let mut workers: Vec<Client> = (0..WORKERS_RESERVED)
         .map(|_| {
             let mut worker = Client::greeting(node.addr, &worker);
-            assert!(matches!(worker.greeted(), Greeting::Welcome(_)));
+            assert!(matches!(worker.read_greeting(), Greeting::Welcome(_)));
             worker
         })
         .collect();
@@ -228,7 +230,7 @@ fn full_node_still_takes_workers_of_nodes_and_a_few_people() {
 }
 
 #[test]
-fn body_of_four_mebibytes_is_taken_after_the_handshake() {
+fn four_mebibyte_frame_is_accepted_after_the_handshake() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let mut frame = raftq::wire::message::Request::Ping.to_frame(1);

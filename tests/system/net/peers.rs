@@ -82,7 +82,7 @@ fn message_arrives_with_its_sender_and_the_senders_directory() {
 }
 
 /// Returns a listener whose backlog is full, so that connection attempts hang.
-fn deaf() -> (Vec<Socket>, SocketAddr) {
+fn full_backlog_listener() -> (Vec<Socket>, SocketAddr) {
     let socket = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     let listener = socket();
     listener.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -108,14 +108,14 @@ fn plans_with_a_name(names: impl FnOnce(SocketAddr) -> Names) -> (Plan, Plan) {
 
 #[test]
 fn unresponsive_first_address_falls_back_to_the_second() {
-    let (_held, deaf) = deaf();
+    let (_held, deaf) = full_backlog_listener();
     let (one, two) = plans_with_a_name(|good| Names::new(move |_| Ok(vec![deaf, good])));
     let (one, _two) = (one.start(), two.start());
     linked(&one, 2);
 }
 
 #[test]
-fn link_comes_back_while_the_name_server_is_silent() {
+fn link_reconnects_while_dns_hangs() {
     let (silence, answers) = mpsc::channel::<()>();
     let answers = Mutex::new((false, answers));
     let names = |good| {
@@ -177,7 +177,7 @@ fn link_reconnects_after_peer_restart() {
 }
 
 #[test]
-fn wrong_node_at_an_address_is_not_linked_to() {
+fn wrong_node_at_an_address_is_rejected() {
     let (one, two) = two_plans();
     // Node 3 listens at node 2's address.
     let three = Plan { id: 3, ..two }.start();
@@ -187,7 +187,7 @@ fn wrong_node_at_an_address_is_not_linked_to() {
 }
 
 #[test]
-fn node_that_lost_its_directory_is_not_linked_to() {
+fn node_that_lost_its_directory_is_rejected() {
     let (one, two) = two_plans();
     let one = one.start();
     one.publish(|view| view.configuration = configuration(Some(raftq::types::DirId([77; 16]))));
@@ -201,7 +201,7 @@ fn node_that_lost_its_directory_is_not_linked_to() {
 }
 
 #[test]
-fn peer_that_does_not_read_fills_its_queue_and_never_the_memory() {
+fn queue_to_a_non_reading_peer_is_bounded() {
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let peers = vec![
         (NodeId(1), "127.0.0.1:1".to_owned()),
@@ -228,7 +228,7 @@ fn peer_that_does_not_read_fills_its_queue_and_never_the_memory() {
 }
 
 #[test]
-fn newer_connection_of_a_node_closes_its_former_one() {
+fn new_peer_connection_closes_the_previous_one() {
     let node = Plan::of_two().start();
     let mut former = Client::peer(node.addr, 2, 1, Role::Raft);
     former.send_frame(&message(1, 0).to_frame());
@@ -240,7 +240,7 @@ fn newer_connection_of_a_node_closes_its_former_one() {
 }
 
 #[test]
-fn frame_that_is_no_message_closes_the_link() {
+fn non_raft_frame_closes_the_link() {
     let node = Plan::of_two().start();
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     peer.send(1, &raftq::wire::message::Request::Ping);
@@ -249,7 +249,7 @@ fn frame_that_is_no_message_closes_the_link() {
 }
 
 #[test]
-fn messages_the_raft_thread_does_not_take_are_dropped_and_counted() {
+fn messages_beyond_the_inbox_limit_are_dropped_and_counted() {
     let node = Plan::of_two().start();
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     for _ in 0..PEER_MESSAGES_MAX + 100 {
@@ -265,7 +265,7 @@ fn messages_the_raft_thread_does_not_take_are_dropped_and_counted() {
 }
 
 #[test]
-fn close_with_open_links_ends_soon() {
+fn shutdown_with_open_links_is_prompt() {
     let (one, two) = two_plans();
     let (one, two) = (one.start(), two.start());
     linked(&one, 2);

@@ -21,7 +21,7 @@ use crate::support::net_client::{Client, encoded, job, payload};
 use crate::support::net_node::{LONG, Node, Plan, clock_now, hint, until, waiter};
 use crate::support::ports::free_addr;
 
-fn taken(number: u32) -> Reply {
+fn accepted_reply(number: u32) -> Reply {
     Reply::Submitted(Submitted { id: job(number).id, created: true, index: None })
 }
 
@@ -47,12 +47,12 @@ fn submit_response_waits_for_the_raft_thread() {
     client.send(5, &Request::SubmitJob(job(1)));
     let ask = node.proposal();
     client.ping();
-    waiter(ask).answer(taken(1).into());
-    assert_eq!(client.reply(), (5, taken(1)));
+    waiter(ask).answer(accepted_reply(1).into());
+    assert_eq!(client.reply(), (5, accepted_reply(1)));
 }
 
 #[test]
-fn submits_read_together_share_places_within_their_bounds_and_in_order() {
+fn pipelined_submits_share_proposals_and_keep_their_order() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let count = u32::try_from(PROPOSALS_MAX).unwrap();
@@ -74,14 +74,14 @@ fn submits_read_together_share_places_within_their_bounds_and_in_order() {
     assert!(places < 100, "{places} places for {count} submits");
     let replies: BTreeMap<u32, Reply> = (0..count).map(|_| client.reply()).collect();
     assert!(
-        replies.iter().all(|(corr, reply)| *reply == taken(*corr))
+        replies.iter().all(|(corr, reply)| *reply == accepted_reply(*corr))
             && replies.len() == PROPOSALS_MAX
     );
     client.ping();
 }
 
 #[test]
-fn large_submits_share_a_place_only_up_to_its_bytes() {
+fn shared_proposal_is_limited_by_bytes() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let size = SUBMITS_SHARED_BYTES_MAX / 3;
@@ -97,7 +97,7 @@ fn large_submits_share_a_place_only_up_to_its_bytes() {
 }
 
 #[test]
-fn cancels_pass_the_submits_before_them() {
+fn cancels_bypass_earlier_submits() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let cancel = Request::CancelJobs { ids: vec![job(1).id] };
@@ -111,7 +111,7 @@ fn cancels_pass_the_submits_before_them() {
 }
 
 #[test]
-fn full_lane_refuses_submits_at_once_and_lets_reports_and_reads_through() {
+fn full_proposal_queue_rejects_submits_but_not_reports_or_reads() {
     let node = Node::start();
     fill_proposals(&node);
     let mut client = Client::connect(node.addr);
@@ -139,7 +139,7 @@ fn full_lane_refuses_submits_at_once_and_lets_reports_and_reads_through() {
 }
 
 #[test]
-fn commands_of_many_words_are_counted_as_the_memory_they_take() {
+fn command_arguments_count_towards_the_submit_memory_limit() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let words = 40_000;
@@ -156,7 +156,7 @@ fn commands_of_many_words_are_counted_as_the_memory_they_take() {
 }
 
 #[test]
-fn not_leader_outranks_full() {
+fn not_leader_takes_precedence_over_queue_full() {
     let node = Node::start();
     fill_proposals(&node);
     node.publish(|view| {
@@ -173,7 +173,7 @@ fn not_leader_outranks_full() {
 }
 
 #[test]
-fn node_without_leader_or_on_its_way_out_is_unavailable_at_once() {
+fn leaderless_or_stopping_node_is_unavailable_immediately() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     node.publish(|view| view.stopping = true);
@@ -196,7 +196,7 @@ fn node_without_leader_or_on_its_way_out_is_unavailable_at_once() {
 }
 
 #[test]
-fn raft_thread_that_is_gone_is_unavailable() {
+fn stopped_raft_thread_makes_the_node_unavailable() {
     let mut node = Node::start();
     let (_, others) = raftq::net::inbox::lanes();
     drop(std::mem::replace(&mut node.outlets, others));
@@ -229,15 +229,15 @@ fn unanswered_request_times_out_once() {
     // Reuse the correlation id. The late response must not be matched to the new request.
     client.send(7, &Request::SubmitJob(job(2)));
     let second = waiter(node.proposal());
-    late.answer(taken(1).into());
-    second.answer(taken(2).into());
-    assert_eq!(client.reply(), (7, taken(2)));
+    late.answer(accepted_reply(1).into());
+    second.answer(accepted_reply(2).into());
+    assert_eq!(client.reply(), (7, accepted_reply(2)));
     client.ping();
     assert_eq!(node.metrics().answers_late.value(), 1);
 }
 
 #[test]
-fn wait_is_given_its_own_time_on_top() {
+fn wait_time_extends_the_request_timeout() {
     let patience = Patience { request: Duration::from_millis(50), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
@@ -259,7 +259,7 @@ fn response_is_built_outside_the_raft_thread() {
 }
 
 #[test]
-fn client_that_has_only_closed_its_sending_side_gets_every_answer() {
+fn half_closed_client_gets_every_response() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     client.send(1, &Request::SubmitJob(job(1)));
@@ -267,7 +267,7 @@ fn client_that_has_only_closed_its_sending_side_gets_every_answer() {
     client.close_sending();
     let (submit, read) = (waiter(node.proposal()), waiter(node.read()));
     read.answer(Refusal::not_found("no").into());
-    submit.answer(taken(1).into());
+    submit.answer(accepted_reply(1).into());
     let first = client.reply().0;
     assert_eq!(first + client.reply().0, 3);
     assert_eq!(client.frame(), None, "and then the end");
@@ -290,7 +290,7 @@ fn unknown_frames_are_rejected_or_skipped() {
 }
 
 #[test]
-fn one_request_too_many_in_flight_is_refused_at_once() {
+fn request_above_the_in_flight_limit_is_rejected() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let request = Request::GetJob { id: JobId::default() };
@@ -325,7 +325,7 @@ fn one_request_too_many_in_flight_is_refused_at_once() {
 }
 
 #[test]
-fn reader_that_does_not_read_is_cut_off() {
+fn non_reading_client_is_disconnected() {
     let patience = Patience { write: Duration::from_millis(200), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
@@ -365,15 +365,15 @@ fn reader_that_does_not_read_is_cut_off() {
 }
 
 #[test]
-fn draining_node_answers_what_it_has_and_takes_nothing_more() {
+fn draining_node_finishes_pending_requests_and_accepts_no_more() {
     // Another test could bind an ephemeral port as soon as the node has closed it.
     let node = Plan { listen: free_addr(), ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
     client.send(1, &Request::SubmitJob(job(1)));
     let submit = waiter(node.proposal());
     node.net().stop_listening();
-    submit.answer(taken(1).into());
-    assert_eq!(client.reply(), (1, taken(1)));
+    submit.answer(accepted_reply(1).into());
+    assert_eq!(client.reply(), (1, accepted_reply(1)));
     assert_eq!(client.frame(), None);
     until("nobody listens", || std::net::TcpStream::connect(node.addr).is_err());
 }

@@ -16,7 +16,7 @@ use raftq::replica::view::{Answer, Look};
 use raftq::types::{ClusterId, Incarnation, Index, Millis, NodeId, Tag, Term, WorkerId};
 use raftq::wire::message::{ClusterStatus, LogLine, NodeStatus, Reply, Request};
 
-use crate::support::net_client::{connect, exchange, job, rest};
+use crate::support::net_client::{connect, exchange, job, read_until_closed};
 use crate::support::net_node::{Node, Plan, until};
 
 fn machine() -> Machine {
@@ -91,11 +91,11 @@ fn look() -> Look {
 }
 
 /// Responds to text mode's local reads until the test ends.
-fn answer_looks(node: &Node) {
-    answer_looks_with(node, look);
+fn serve_local_reads(node: &Node) {
+    serve_local_reads_with(node, look);
 }
 
-fn answer_looks_with(node: &Node, look: fn() -> Look) {
+fn serve_local_reads_with(node: &Node, look: fn() -> Look) {
     let reads = node.outlets.reads.clone();
     let answering = move || {
         while let Ok(ask) = reads.recv() {
@@ -120,14 +120,14 @@ fn answer_looks_with(node: &Node, look: fn() -> Look) {
     std::thread::Builder::new().name("looks".into()).spawn(answering).unwrap();
 }
 
-fn say(node: &Node, lines: &str) -> String {
+fn send_text(node: &Node, lines: &str) -> String {
     String::from_utf8(exchange(node.addr, lines.as_bytes())).unwrap()
 }
 
 #[test]
-fn every_command_ends_with_ok_and_the_connection_by_itself() {
+fn every_command_responds_with_ok_and_the_connection_closes() {
     let node = Node::start();
-    answer_looks(&node);
+    serve_local_reads(&node);
     node.metrics().turn(
         Duration::from_micros(10),
         Duration::from_micros(9),
@@ -153,7 +153,7 @@ fn every_command_ends_with_ok_and_the_connection_by_itself() {
         "config",
         "quit",
     ] {
-        let answer = say(&node, &format!("{command}\n"));
+        let answer = send_text(&node, &format!("{command}\n"));
         assert!(answer.ends_with("OK\n"), "{command}: {answer}");
         assert_eq!(answer.lines().filter(|line| *line == "OK").count(), 1, "{command}: {answer}");
     }
@@ -162,15 +162,15 @@ fn every_command_ends_with_ok_and_the_connection_by_itself() {
 #[test]
 fn several_lines_are_answered_in_order() {
     let node = Node::start();
-    answer_looks(&node);
-    let answer = say(&node, "ping\nnodes\n\nruok\n");
+    serve_local_reads(&node);
+    let answer = send_text(&node, "ping\nnodes\n\nruok\n");
     let nodes = answer.find("ADDR").expect("a table");
     assert!(answer.starts_with("pong\nOK\n") && answer.ends_with("imok\nOK\n"), "{answer}");
     assert!(nodes > 0 && answer.contains("1*"), "{answer}");
 }
 
 #[test]
-fn windows_and_telnet_line_ends_are_understood_and_ours_are_plain() {
+fn crlf_and_telnet_input_is_accepted_and_output_uses_lf() {
     let node = Node::start();
     let answer = exchange(node.addr, b"\xff\xfd\x03\r\nping\r\n");
     assert_eq!(answer, b"pong\nOK\n");
@@ -182,38 +182,38 @@ fn last_line_needs_no_newline_when_the_input_ends() {
     let mut stream = connect(node.addr);
     stream.write_all(b"ruok").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(rest(&mut stream), b"imok\nOK\n");
+    assert_eq!(read_until_closed(&mut stream), b"imok\nOK\n");
 }
 
 #[test]
 fn half_closed_connection_gets_all_its_answers() {
     let node = Node::start();
-    answer_looks(&node);
+    serve_local_reads(&node);
     let mut stream = connect(node.addr);
     stream.write_all(b"status\njobs\nping\n").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
-    let answer = String::from_utf8(rest(&mut stream)).unwrap();
+    let answer = String::from_utf8(read_until_closed(&mut stream)).unwrap();
     assert_eq!(answer.matches("OK\n").count(), 3, "{answer}");
 }
 
 #[test]
-fn megabyte_without_a_newline_is_refused_after_one_line() {
+fn endless_line_is_rejected_at_the_length_limit() {
     let node = Node::start();
-    let answer = say(&node, &"s".repeat(1 << 20));
+    let answer = send_text(&node, &"s".repeat(1 << 20));
     assert!(answer.starts_with("ERR LINE_TOO_LONG"), "{answer}");
     until("its place is given back", || node.metrics().connections_open.value() == 0);
 }
 
 #[test]
-fn line_of_4096_bytes_is_taken_and_one_more_is_not() {
+fn line_limit_is_4096_bytes() {
     let node = Node::start();
     let fits = format!("ping{}\n", " ".repeat(4092));
-    assert_eq!(say(&node, &fits), "pong\nOK\n");
-    assert!(say(&node, &format!(" {fits}")).starts_with("ERR LINE_TOO_LONG"));
+    assert_eq!(send_text(&node, &fits), "pong\nOK\n");
+    assert!(send_text(&node, &format!(" {fits}")).starts_with("ERR LINE_TOO_LONG"));
 }
 
 #[test]
-fn binary_in_a_line_ends_the_connection() {
+fn binary_input_closes_the_connection() {
     let node = Node::start();
     let answer = exchange(node.addr, b"sta\x00tus\nping\n");
     assert!(answer.starts_with(b"ERR INVALID_ARGUMENT"));
@@ -223,7 +223,7 @@ fn binary_in_a_line_ends_the_connection() {
 #[test]
 fn unknown_and_ambiguous_commands_get_hints() {
     let node = Node::start();
-    let answer = say(&node, "statsu\nl\nPING\n");
+    let answer = send_text(&node, "statsu\nl\nPING\n");
     let lines: Vec<&str> = answer.lines().collect();
     assert!(
         lines[0].starts_with("ERR INVALID_ARGUMENT") && lines[0].contains("did you mean status")
@@ -233,15 +233,15 @@ fn unknown_and_ambiguous_commands_get_hints() {
 }
 
 #[test]
-fn status_and_raft_are_pairs_with_the_names_scripts_read() {
+fn status_raft_and_config_print_stable_key_value_pairs() {
     let node = Node::start();
-    answer_looks(&node);
+    serve_local_reads(&node);
     node.metrics().turn(
         Duration::from_micros(10),
         Duration::from_micros(9),
         crate::support::net_node::clock_now(),
     );
-    let status = say(&node, "status\n");
+    let status = send_text(&node, "status\n");
     for line in [
         "node=1",
         "role=leader",
@@ -255,31 +255,31 @@ fn status_and_raft_are_pairs_with_the_names_scripts_read() {
     ] {
         assert!(status.lines().any(|l| l == line), "{line} in {status}");
     }
-    let raft = say(&node, "raft\n");
+    let raft = send_text(&node, "raft\n");
     for key in ["memory_entries=2", "memory_bytes=200", "voted_for=1", "snapshot_index=0"] {
         assert!(raft.lines().any(|line| line == key), "{key} in {raft}");
     }
-    let config = say(&node, "config\n");
+    let config = send_text(&node, "config\n");
     assert!(config.contains("data=\"/data dir\"\n") && config.contains("slots=4\n"), "{config}");
 }
 
 #[test]
-fn jobs_are_listed_up_to_the_limit_and_one_is_shown_whole() {
+fn jobs_lists_up_to_the_limit_and_job_shows_details() {
     let node = Node::start();
-    answer_looks(&node);
-    let all = say(&node, "jobs\n");
+    serve_local_reads(&node);
+    let all = send_text(&node, "jobs\n");
     assert_eq!(all.matches("pending").count(), 20, "{all}");
     assert!(all.contains("there are more"));
-    assert_eq!(say(&node, "jobs limit=1000 queue=default\n").matches("pending").count(), 30);
-    assert_eq!(say(&node, "jobs status=failed\n").matches("default").count(), 0);
-    let one = say(&node, &format!("job {}\n", job(3).id));
+    assert_eq!(send_text(&node, "jobs limit=1000 queue=default\n").matches("pending").count(), 30);
+    assert_eq!(send_text(&node, "jobs status=failed\n").matches("default").count(), 0);
+    let one = send_text(&node, &format!("job {}\n", job(3).id));
     assert!(one.contains("status=pending\n") && one.contains("command=true\n"), "{one}");
-    let none = say(&node, "job 00000000000000000000000000000000\n");
+    let none = send_text(&node, "job 00000000000000000000000000000000\n");
     assert!(none.starts_with("ERR NOT_FOUND"), "{none}");
 }
 
 /// Three jobs failed, in reverse order. The third was retried, and a fourth job is delayed.
-fn look_at_failures() -> Look {
+fn view_with_failures() -> Look {
     let mut machine = Machine::new();
     let jobs = (0..4).map(|n| {
         let ttl_ms = if n < 3 { Some(3000 - 1000 * u64::from(n)) } else { None };
@@ -298,85 +298,85 @@ fn look_at_failures() -> Look {
 }
 
 #[test]
-fn dead_shows_the_jobs_that_failed_last_first() {
+fn dead_lists_the_newest_failures_first() {
     let node = Node::start();
-    answer_looks_with(&node, look_at_failures);
+    serve_local_reads_with(&node, view_with_failures);
     let [one, two] = [0, 1].map(|n| job(n).id.to_string());
-    let dead = say(&node, "dead\n");
+    let dead = send_text(&node, "dead\n");
     let rows: Vec<&str> = dead.lines().filter(|line| line.contains("not begun")).collect();
     assert_eq!(rows.len(), 2, "{dead}");
     assert!(rows[0].starts_with(&one) && rows[1].starts_with(&two), "{dead}");
     assert!(rows[0].ends_with("1    -     57s     not begun within its ttl of 3s"), "{dead}");
     assert!(!dead.contains("in total"), "{dead}");
-    let newest = say(&node, "dead 1\n");
+    let newest = send_text(&node, "dead 1\n");
     assert!(newest.contains(&one) && !newest.contains(&two), "{newest}");
     assert!(newest.contains("# 2 in all"), "{newest}");
 }
 
 #[test]
-fn job_shows_what_it_waits_for_and_its_attempts() {
+fn job_shows_its_wait_conditions_and_attempts() {
     let node = Node::start();
-    answer_looks_with(&node, look_at_failures);
-    let held = say(&node, &format!("job {}\n", job(3).id));
+    serve_local_reads_with(&node, view_with_failures);
+    let held = send_text(&node, &format!("job {}\n", job(3).id));
     for line in ["priority=8", "tags=gpu", "held_ms=91000", "ttl_ms=-", "retries=0", "attempt=1"] {
         assert!(held.lines().any(|l| l == line), "{line} in {held}");
     }
     assert!(!held.contains("ATTEMPT"), "{held}");
-    let again = say(&node, &format!("job {}\n", job(2).id));
+    let again = send_text(&node, &format!("job {}\n", job(2).id));
     assert!(again.contains("attempt=2\n") && again.contains("held_ms=-\n"), "{again}");
     let row = "1        -       2000        2000      -     not begun within its ttl of 1s\n";
     assert!(again.contains("\nATTEMPT  WORKER  STARTED_MS  ENDED_MS  EXIT  ERROR\n"), "{again}");
     assert!(again.contains(row), "{again}");
-    assert!(say(&node, "status\n").contains("\njobs_held=1\n"));
+    assert!(send_text(&node, "status\n").contains("\njobs_held=1\n"));
 }
 
 #[test]
 fn why_gives_a_line_for_each_reason() {
     let node = Node::start();
-    answer_looks_with(&node, look_at_failures);
-    let why = say(&node, &format!("why {}\n", job(3).id));
+    serve_local_reads_with(&node, view_with_failures);
+    let why = send_text(&node, &format!("why {}\n", job(3).id));
     let lines = "status=pending\n\
                  delayed=\"It is scheduled to start in 30.0s.\"\n\
                  no_worker=\"No live worker runs commands.\"\nOK\n";
     assert!(why.starts_with("# local view") && why.ends_with(lines), "{why}");
-    let ended = say(&node, &format!("why {}\n", job(0).id));
+    let ended = send_text(&node, &format!("why {}\n", job(0).id));
     assert!(
         ended.contains("ended=\"It failed 57.0s ago, before attempt 1 started: not"),
         "{ended}"
     );
-    assert!(say(&node, &format!("why {:032}\n", 0)).starts_with("ERR NOT_FOUND"));
+    assert!(send_text(&node, &format!("why {:032}\n", 0)).starts_with("ERR NOT_FOUND"));
 }
 
 #[test]
-fn log_shows_entries_and_no_entry_can_forge_a_last_line() {
+fn log_entries_cannot_forge_the_final_ok_line() {
     let node = Node::start();
-    answer_looks(&node);
-    let log = say(&node, "log from=7 limit=3\n");
+    serve_local_reads(&node);
+    let log = send_text(&node, "log from=7 limit=3\n");
     assert!(log.contains("\n7") && log.contains("SubmitJob") && log.contains("a job.OK"), "{log}");
     assert!(log.ends_with("\nOK\n"), "{log}");
 }
 
 #[test]
-fn leader_is_one_line_from_the_view_alone() {
+fn leader_prints_one_line_from_the_local_view() {
     let node = Node::start();
-    assert_eq!(say(&node, "leader\n"), "n1 127.0.0.1:7101 term=4\nOK\n");
+    assert_eq!(send_text(&node, "leader\n"), "n1 127.0.0.1:7101 term=4\nOK\n");
     node.publish(|view| view.leader = None);
-    assert!(say(&node, "leader\n").starts_with("ERR UNAVAILABLE"));
+    assert!(send_text(&node, "leader\n").starts_with("ERR UNAVAILABLE"));
     node.publish(|view| view.ready = false);
-    assert!(say(&node, "ready\n").starts_with("ERR NOT_READY"));
+    assert!(send_text(&node, "ready\n").starts_with("ERR NOT_READY"));
 }
 
 #[test]
 fn stalled_raft_thread_is_reported() {
     let patience = Patience { look: Duration::from_millis(50), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
-    let answer = say(&node, "status\nping\n");
+    let answer = send_text(&node, "status\nping\n");
     assert!(answer.starts_with("ERR UNAVAILABLE the Raft thread did not respond"), "{answer}");
     assert!(answer.ends_with("pong\nOK\n"), "{answer}");
 }
 
 #[test]
-fn shell_stays_with_a_prompt_until_quit() {
+fn shell_mode_prompts_until_quit() {
     let node = Node::start();
     let mut stream = connect(node.addr);
     stream.write_all(b"shell\n").unwrap();
@@ -389,7 +389,7 @@ fn shell_stays_with_a_prompt_until_quit() {
     // Wait longer than the idle timeout of other text connections.
     std::thread::sleep(Patience::default().text_pause * 2);
     stream.write_all(b"ping\nquit\n").unwrap();
-    assert_eq!(rest(&mut stream), b"pong\nOK\nn1[leader]> OK\n");
+    assert_eq!(read_until_closed(&mut stream), b"pong\nOK\nn1[leader]> OK\n");
 }
 
 #[test]
@@ -406,11 +406,11 @@ fn text_connection_limit_does_not_affect_frames() {
             stream
         })
         .collect();
-    let answer = say(&node, "ping\n");
+    let answer = send_text(&node, "ping\n");
     assert!(answer.starts_with("ERR RESOURCE_EXHAUSTED"), "{answer}");
     crate::support::net_client::Client::connect(node.addr).ping();
     drop(held);
-    until("places are given back", || say(&node, "ping\n").starts_with("pong"));
+    until("places are given back", || send_text(&node, "ping\n").starts_with("pong"));
 }
 
 /// Sends a line and reads the response.
@@ -427,7 +427,7 @@ fn type_line(stream: &mut TcpStream, line: &str) -> String {
 }
 
 /// Connects and stays silent for longer than the `first_byte` timeout.
-fn connect_and_think(patience: Patience) -> (Node, TcpStream) {
+fn connect_and_stay_silent(patience: Patience) -> (Node, TcpStream) {
     let first_byte = Duration::from_millis(100);
     let node = Plan { patience: Patience { first_byte, ..patience }, ..Plan::default() }.start();
     let stream = connect(node.addr);
@@ -438,35 +438,35 @@ fn connect_and_think(patience: Patience) -> (Node, TcpStream) {
 }
 
 #[test]
-fn person_who_connects_and_then_types_stays_connected() {
-    let (node, mut stream) = connect_and_think(Patience::default());
+fn interactive_user_stays_connected() {
+    let (node, mut stream) = connect_and_stay_silent(Patience::default());
     let help = type_line(&mut stream, "help");
     assert!(help.lines().nth_back(1).unwrap().starts_with("Type shell"), "{help}");
     std::thread::sleep(Patience::default().text_pause * 3);
     assert_eq!(type_line(&mut stream, "ping"), "pong\nOK\n");
     assert!(type_line(&mut stream, "submit echo hi").contains("raftq submit -- "));
     stream.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(rest(&mut stream), b"");
+    assert_eq!(read_until_closed(&mut stream), b"");
     assert_eq!(node.metrics().connections_silent.value(), 0);
 }
 
 #[test]
 fn idle_timeout_is_explained() {
     let shell = Duration::from_secs(5);
-    let (_node, mut stream) = connect_and_think(Patience { shell, ..Patience::default() });
+    let (_node, mut stream) = connect_and_stay_silent(Patience { shell, ..Patience::default() });
     stream.write_all(b"ping\n").unwrap();
-    let said = String::from_utf8(rest(&mut stream)).unwrap();
+    let said = String::from_utf8(read_until_closed(&mut stream)).unwrap();
     assert!(said.starts_with("pong\nOK\nERR DEADLINE_EXCEEDED"), "{said}");
 }
 
 #[test]
-fn seventeenth_silent_connection_ends_the_wait_for_all() {
-    let (node, first) = connect_and_think(Patience::default());
+fn seventeenth_silent_connection_closes_all_silent_ones() {
+    let (node, first) = connect_and_stay_silent(Patience::default());
     let mut silent: Vec<_> = (1..16).map(|_| connect(node.addr)).chain([first]).collect();
     std::thread::sleep(Duration::from_millis(500));
     assert_eq!(node.metrics().connections_silent.value(), 0);
     silent.push(connect(node.addr));
     for stream in &mut silent {
-        assert_eq!(rest(stream), b"");
+        assert_eq!(read_until_closed(stream), b"");
     }
 }

@@ -19,7 +19,9 @@ use raftq::types::{Millis, NodeId};
 use raftq::wire::hello::Role;
 use raftq::wire::message::{Code, Request};
 
-use crate::support::net_client::{Client, connect, encoded, exchange, peer_hello, rest};
+use crate::support::net_client::{
+    Client, connect, encoded, exchange, peer_hello, read_until_closed,
+};
 use crate::support::net_node::{Node, Plan, until};
 use crate::support::tunnel;
 
@@ -71,7 +73,7 @@ impl Files {
     }
 
     /// Opens a TLS tunnel to `node` that presents the certificate `shown`.
-    fn way(&self, node: &Node, shown: Option<&Pair>) -> SocketAddr {
+    fn open_tunnel(&self, node: &Node, shown: Option<&Pair>) -> SocketAddr {
         let shown = shown.map(|pair| (pair.certificate.as_bytes(), pair.key.as_bytes()));
         tunnel::to(node.addr, Connector::new(self.pair.certificate.as_bytes(), shown).unwrap())
     }
@@ -82,7 +84,7 @@ impl Files {
 fn all_protocols_work_over_tls() {
     let files = Files::new("inside");
     let node = files.start(Plan::default().patience);
-    let way = files.way(&node, None);
+    let way = files.open_tunnel(&node, None);
     let mut client = Client::connect(way);
     let pings: Vec<u8> = (1..=2000).flat_map(|at| encoded(&Request::Ping.to_frame(at))).collect();
     client.stream.write_all(&pings).unwrap();
@@ -104,7 +106,7 @@ fn all_protocols_work_over_tls() {
 
 /// Rule S2: an unfinished handshake times out like a silent connection.
 #[test]
-fn handshake_that_does_not_come_is_cut_off() {
+fn incomplete_handshake_times_out() {
     let files = Files::new("silent");
     let node =
         files.start(Patience { handshake: Duration::from_millis(50), ..Patience::default() });
@@ -113,11 +115,11 @@ fn handshake_that_does_not_come_is_cut_off() {
         stream.write_all(b"\x16\x03\x01\x02\x00").unwrap();
     }
     for stream in &mut slow {
-        rest(stream);
+        read_until_closed(stream);
     }
     until("every place is given back", || node.metrics().connections_open.value() == 0);
     // A prompt client is served, although a busy machine may need several attempts.
-    let way = files.way(&node, None);
+    let way = files.open_tunnel(&node, None);
     until("somebody is served", || exchange(way, b"help\nquit\n").starts_with(b"raftq"));
 }
 
@@ -126,10 +128,10 @@ fn handshake_that_does_not_come_is_cut_off() {
 fn certificate_identifies_the_node() {
     let files = Files::new("nodes");
     let node = files.start(Plan::default().patience);
-    drop(Client::peer(files.way(&node, Some(&files.node(2))), 2, 1, Role::Raft));
+    drop(Client::peer(files.open_tunnel(&node, Some(&files.node(2))), 2, 1, Role::Raft));
     let ann = files.authority.client("ann", now()).unwrap();
     for other in [files.node(3), ann] {
-        let way = files.way(&node, Some(&other));
+        let way = files.open_tunnel(&node, Some(&other));
         for role in [Role::Raft, Role::Bulk] {
             let reject = Client::greeting(way, &peer_hello(2, 1, role)).rejected();
             assert_eq!(reject.code, Code::Unauthenticated, "{}", reject.message);
@@ -152,7 +154,7 @@ fn renewal_keeps_connections_open() {
     let files = Files::new("renewed");
     let node = files.start(Plan::default().patience);
     let tls = node.shared.tls.clone().unwrap();
-    let mut client = Client::connect(files.way(&node, None));
+    let mut client = Client::connect(files.open_tunnel(&node, None));
     let good_until = || {
         tls.measure(node.metrics());
         node.metrics().certificate_expires.value()
@@ -169,7 +171,7 @@ fn renewal_keeps_connections_open() {
     fs::write(files.dir.join("node.crt"), files.node(1).certificate).unwrap();
     tls.reload().unwrap_err();
     assert_eq!(good_until(), first);
-    Client::connect(files.way(&node, None)).ping();
+    Client::connect(files.open_tunnel(&node, None)).ping();
 
     let earlier = Millis(now().0 - 30 * 86_400_000);
     files.write(&files.authority.node(NodeId(1), "127.0.0.1", earlier).unwrap());

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::heartbeats::Heartbeats;
 use super::schema::{faults, resolved};
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::http::{self, call, get};
 
 const NONE: Value = Value::Null;
@@ -29,7 +29,7 @@ fn job_with_options(after: &str) -> Value {
 }
 
 /// Returns the method, path and body of calls that cover the routes, in a valid order.
-fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
+fn sample_calls(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
     let batch = new_id().to_string();
     let [job, failed, held] = ids else { panic!() };
     vec![
@@ -113,7 +113,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
 }
 
 /// Finds the OpenAPI operation that matches a call.
-fn described<'a>(spec: &'a Value, method: &str, path: &str) -> (String, &'a Value) {
+fn find_operation<'a>(spec: &'a Value, method: &str, path: &str) -> (String, &'a Value) {
     let path = path.split('?').next().unwrap();
     let fits = |route: &str| {
         let (route, path) = (route.split('/'), format!("/{path}"));
@@ -178,7 +178,7 @@ fn check_response(spec: &Value, operation: &Value, answer: &http::Answer) -> Val
 }
 
 #[test]
-fn every_route_answers_as_it_is_described() {
+fn every_route_matches_the_openapi_document() {
     let cluster = Cluster::start("web tour", 3, &[]);
     let addr = cluster.addr(1);
     let spec = get(addr, "/api/v1/openapi.json").json();
@@ -188,7 +188,7 @@ fn every_route_answers_as_it_is_described() {
     cluster.raftq(&["wait", &job, &failed]);
     let mut seen = BTreeSet::new();
     let mut check = |method: &str, path: &str, body: &Value| -> Value {
-        let (route, described) = described(&spec, method, path);
+        let (route, described) = find_operation(&spec, method, path);
         seen.insert(route);
         check_parameters(addr, described, method, path, body);
         let answer = call(addr, method, path, body);
@@ -198,7 +198,7 @@ fn every_route_answers_as_it_is_described() {
     };
     let ids = [job, failed, held];
     let mut heartbeats = None;
-    for (method, path, body) in tour(&ids, "tourist") {
+    for (method, path, body) in sample_calls(&ids, "tourist") {
         let response = check(method, &path, &body);
         if path.ends_with(":register") {
             heartbeats = Some(Heartbeats::start(addr, "tourist", &response["incarnation"]));
@@ -265,7 +265,7 @@ fn every_route_answers_as_it_is_described() {
 }
 
 #[test]
-fn invalid_requests_are_rejected_as_described() {
+fn invalid_requests_get_the_documented_errors() {
     let cluster = Cluster::start("web errors", 1, &[]);
     let addr = cluster.addr(1);
     let spec = get(addr, "/api/v1/openapi.json").json();
@@ -288,7 +288,7 @@ fn invalid_requests_are_rejected_as_described() {
         ("PATCH", "queues/q", json!({"retain": {"count": 1, "age": "1h"}}), 400, "`age`"),
     ] {
         let answer = call(addr, method, path, &body);
-        let error = check_response(&spec, described(&spec, method, path).1, &answer);
+        let error = check_response(&spec, find_operation(&spec, method, path).1, &answer);
         let message = error["message"].as_str().unwrap_or_default();
         assert!(answer.status == status && message.contains(expected), "{path} {body}: {error}");
     }
@@ -363,7 +363,7 @@ fn wait_returns_finished_jobs_and_hides_other_queues() {
 }
 
 #[test]
-fn objects_are_those_of_the_command_line() {
+fn json_objects_match_the_command_line() {
     let cluster = Cluster::start("web objects", 3, &[]);
     let addr = cluster.addr(2);
     let script = "echo out; exit 3";
@@ -404,7 +404,7 @@ fn objects_are_those_of_the_command_line() {
 }
 
 #[test]
-fn submit_can_be_repeated_and_an_id_means_one_job() {
+fn submit_with_an_id_is_idempotent() {
     let cluster = Cluster::start("web submit", 3, &[]);
     let id = new_id().to_string();
     let path = format!("jobs/{id}");
@@ -483,7 +483,7 @@ fn cross_origin_requests_change_nothing() {
 }
 
 #[test]
-fn changes_come_as_a_stream_that_goes_on_at_any_node() {
+fn event_stream_resumes_on_any_node() {
     let cluster = Cluster::start("web events", 3, &[]);
     cluster.ok(&["submit", "--wait", "--", "true"]);
     let lines = cluster.ok(&["watch", "--from", "oldest", "--limit", "6", "--json"]);
@@ -494,7 +494,7 @@ fn changes_come_as_a_stream_that_goes_on_at_any_node() {
     for node in 1..=3 {
         // Read two events from each node, resuming after the previous node's last event.
         let mut stream = TcpStream::connect(cluster.addr(node)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let ask = format!(
             "GET /api/v1/events?after=oldest HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n{}\r\n",
             if node == 1 { String::new() } else { format!("Last-Event-ID: {last}\r\n") }
@@ -519,7 +519,7 @@ fn changes_come_as_a_stream_that_goes_on_at_any_node() {
 }
 
 #[test]
-fn connection_serves_many_requests_of_every_form() {
+fn keep_alive_connection_serves_many_kinds_of_requests() {
     let cluster = Cluster::start("web connection", 1, &[]);
     let addr = cluster.addr(1);
     let body = r#"{"command":["true"]}"#;
@@ -542,7 +542,7 @@ fn connection_serves_many_requests_of_every_form() {
 
     // A client that sends `Expect: 100-continue` gets the interim response.
     let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let head = format!(
         "POST /api/v1/jobs HTTP/1.1\r\nHost: {addr}\r\nExpect: 100-continue\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         body.len()
@@ -639,7 +639,7 @@ fn last_queue_rule_change_wins() {
 }
 
 #[test]
-fn lists_have_a_bound_and_small_ones_that_unfold_do_not_get_past_it() {
+fn job_and_id_lists_are_limited() {
     let cluster = Cluster::start("web bounds", 1, &[]);
     let many = json!({"jobs": vec![json!({}); 1_000_000]});
     let answer = call(cluster.addr(1), "POST", "jobs:batch", &many);
@@ -650,11 +650,11 @@ fn lists_have_a_bound_and_small_ones_that_unfold_do_not_get_past_it() {
 }
 
 #[test]
-fn open_streams_end_whole_when_their_node_stops() {
+fn open_streams_end_cleanly_when_the_node_stops() {
     let mut cluster = Cluster::start("web stop", 1, &[]);
     let open = |path: &str| {
         let mut stream = TcpStream::connect(cluster.addr(1)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let ask =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
         stream.write_all(ask.as_bytes()).unwrap();

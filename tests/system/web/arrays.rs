@@ -102,7 +102,7 @@ fn failed_array(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn every_route_answers_for_an_array() {
+fn every_route_handles_an_array_id() {
     let cluster = Cluster::start("array routes", 1, &[]);
     let addr = cluster.addr(1);
     let document = get(addr, "/api/v1/openapi.json").json();
@@ -138,7 +138,7 @@ fn every_route_answers_for_an_array() {
 }
 
 #[test]
-fn every_page_answers_for_an_array() {
+fn every_page_handles_an_array_id() {
     let arms = include_str!("../../../src/web/pages/route.rs").lines();
     let patterns = arms.filter_map(|line| Some(line.trim().split_once(" => ")?.0));
     let patterns: Vec<&str> = patterns.filter(|pattern| pattern.contains(", id")).collect();
@@ -180,7 +180,7 @@ fn fields_after(page: &str, marker: &str) -> String {
 }
 
 #[test]
-fn each_retry_on_the_pages_includes_the_dependents() {
+fn every_retry_button_includes_the_dependents() {
     let cluster = Cluster::start("array page retries", 1, &[]);
     let (addr, fixed) = (cluster.addr(1), cluster.dir().join("fixed"));
     let button = |id: &str| {

@@ -29,7 +29,7 @@ fn failed_batch(cluster: &Cluster, callback: &str) -> (String, String) {
 }
 
 #[test]
-fn a_step_from_old_inputs_needs_a_restart() {
+fn step_with_stale_inputs_needs_a_restart() {
     let cluster = Cluster::start("stale step", 1, &[]);
     let script = "raftq step merge -- raftq inputs --partial; test -e fixed";
     let (callback, _) = failed_batch(&cluster, script);

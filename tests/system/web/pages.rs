@@ -10,7 +10,7 @@ use crate::support::http::{self, get};
 use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 
 #[test]
-fn text_of_users_is_never_markup() {
+fn user_text_is_always_escaped() {
     let cluster = Cluster::start("web hostile", 1, &[]);
     let ids = write_everywhere(&cluster);
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
@@ -72,7 +72,7 @@ pub(super) fn links(page: &str, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_link_leads_to_a_page_now_and_in_the_past() {
+fn every_link_resolves_on_current_and_historical_pages() {
     let cluster = Cluster::start("web links", 3, &[]);
     cluster.ok(&["submit", "--wait", "--", "true"]);
     cluster.raftq(&["submit", "--wait", "--queue", "mail", "--", "false"]);
@@ -102,7 +102,7 @@ fn every_link_leads_to_a_page_now_and_in_the_past() {
 }
 
 #[test]
-fn page_of_the_past_shows_the_jobs_that_there_were() {
+fn historical_page_shows_the_jobs_at_that_index() {
     let cluster = Cluster::start("web past", 1, &["--slots", "1"]);
     for number in 0..5 {
         cluster.ok(&["submit", "--wait", "--", "echo", &number.to_string()]);
@@ -298,7 +298,7 @@ fn jobs_are_found_by_state_error_relation_and_time() {
 }
 
 #[test]
-fn groups_and_metadata_select_the_jobs_that_run_now() {
+fn run_now_selects_jobs_by_group_and_metadata() {
     let cluster = Cluster::start("web groups", 1, &[]);
     let addr = cluster.addr(1);
     let submit = |group: &str, task: &str| {

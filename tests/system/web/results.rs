@@ -36,7 +36,7 @@ fn report(cluster: &Cluster, options: Value, fields: &[u8]) -> (Answer, Value) {
 }
 
 #[test]
-fn truncated_result_needs_partial() {
+fn truncated_result_needs_the_partial_flag() {
     let cluster = Cluster::start("web partial", 1, &["--output-keep", "0"]);
     let by_command = |bytes: usize| {
         let script = format!("head -c {bytes} /dev/zero");
@@ -76,7 +76,7 @@ fn truncated_result_needs_partial() {
 }
 
 #[test]
-fn exit_code_of_a_report_decides_as_for_a_command() {
+fn reported_exit_code_decides_the_job_status() {
     let cluster = Cluster::start("web exit codes", 1, &["--slots", "0"]);
     for (options, fields, status, error) in [
         (json!({}), r#""exit_code":0"#, "completed", None),

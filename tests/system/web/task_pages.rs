@@ -320,7 +320,7 @@ fn newest_jobs_follow_the_order_of_submission() {
 }
 
 #[test]
-fn task_figures_survive_purges_and_other_submits_and_omit_postponements() {
+fn task_statistics_survive_purges_and_omit_postponements() {
     let cluster = Cluster::start("web task counters", 1, &[]);
     let addr = cluster.addr(1);
     let ids = submit(&cluster, [task("charge", "fails"), task("charge", "later")]);

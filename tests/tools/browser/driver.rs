@@ -31,7 +31,7 @@ impl Browser {
         let session = idle.unwrap_or_else(Session::start);
         session.devtools("Network.clearBrowserCookies", &json!({}));
         session.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
-        session.complaints();
+        session.console_errors();
         Self { session: Some(session), _turn: turn }
     }
 }
@@ -183,7 +183,7 @@ impl Session {
     }
 
     /// Returns the console errors and warnings since the last call.
-    pub(crate) fn complaints(&self) -> Vec<String> {
+    pub(crate) fn console_errors(&self) -> Vec<String> {
         let lines = self.ask("POST", "se/log", &json!({"type": "browser"}));
         let lines = lines.as_array().unwrap().iter();
         let bad = lines.filter(|line| matches!(line["level"].as_str(), Some("SEVERE" | "WARNING")));

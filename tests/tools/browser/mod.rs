@@ -19,13 +19,13 @@ const PHONE_WIDTH: u32 = 375;
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [BROWSER] => {
-            log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed,
-            three_reasons_are_named_and_their_buttons_solve_them,
-            every_page_fits_a_phone_and_runs_no_scripts_of_others,
+            log_page_has_no_gap_after_the_leader_and_its_node_are_killed,
+            three_wait_reasons_are_shown_and_their_buttons_clear_them,
+            every_page_fits_a_phone_and_runs_no_injected_script,
             cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it,
             failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages,
             page_refreshes_and_supports_the_keyboard,
-            typed_text_stays_and_output_follows_while_the_page_changes,
+            page_refresh_keeps_typed_text_and_follows_output,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
             duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
@@ -34,7 +34,7 @@ pub(crate) fn tests() -> Vec<Test> {
     }
 }
 
-fn log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed() {
+fn log_page_has_no_gap_after_the_leader_and_its_node_are_killed() {
     let browser = Browser::start();
     let mut cluster = Cluster::start("web kill", 5, &["--slots", "1"]);
     let leader = cluster.leader();
@@ -73,7 +73,7 @@ fn log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed() 
     assert!(!browser.url().contains(cluster.addr(serving)), "it went to another node");
 }
 
-fn three_reasons_are_named_and_their_buttons_solve_them() {
+fn three_wait_reasons_are_shown_and_their_buttons_clear_them() {
     let browser = Browser::start();
     let cluster = Cluster::start("web reasons", 1, &[]);
     cluster.ok(&["queue", "limit", "mail", "1"]);
@@ -89,10 +89,10 @@ fn three_reasons_are_named_and_their_buttons_solve_them() {
         browser.until(&format!("{reasons} === {left}"));
     }
     browser.until("document.querySelector('#output')?.textContent === 'at last\\n'");
-    assert_eq!(browser.complaints(), Vec::<String>::new());
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
+fn every_page_fits_a_phone_and_runs_no_injected_script() {
     let browser = Browser::start();
     let cluster = Cluster::start("web scripts", 1, &[]);
     let ids = write_everywhere(&cluster);
@@ -122,7 +122,7 @@ fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
             PHONE_WIDTH,
             "{page}"
         );
-        assert_eq!(browser.complaints(), Vec::<String>::new(), "{page}");
+        assert_eq!(browser.console_errors(), Vec::<String>::new(), "{page}");
     }
     let shown = browser.run("return document.querySelector('tbody').textContent");
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
@@ -158,7 +158,7 @@ fn cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it() {
     browser.press("Retry 3 jobs");
     browser.until(&shows("#progress", "1,000 of 1,000 jobs completed"));
     assert_eq!(browser.run("return document.querySelector('#cause')"), Value::Null);
-    assert_eq!(browser.complaints(), Vec::<String>::new());
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
 fn failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages() {
@@ -220,10 +220,10 @@ fn page_refreshes_and_supports_the_keyboard() {
     browser.until("document.activeElement.id === 'search'");
     browser.keys("status:pending text\u{e007}");
     browser.until("location.search === '?status=pending&text=text'");
-    assert_eq!(browser.complaints(), Vec::<String>::new());
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
-fn typed_text_stays_and_output_follows_while_the_page_changes() {
+fn page_refresh_keeps_typed_text_and_follows_output() {
     let browser = Browser::start();
     let cluster = Cluster::start("web typing", 1, &[]);
     browser.open(&format!("http://{}/queues/default", cluster.addr(1)));
@@ -300,7 +300,7 @@ fn selected_rows_stay_in_place_and_change_only_after_a_confirmation() {
     browser.press("Cancel 120 jobs");
     browser.until(&shows(".empty", "No matching jobs."));
     assert_eq!(browser.url(), list);
-    assert_eq!(browser.complaints(), Vec::<String>::new());
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
 }
 
 fn duplicate_key_is_reported_and_a_long_payload_is_copied_whole() {

@@ -17,14 +17,14 @@ use tokio_util::codec::Decoder;
 use super::program::{Program, for_both_clients};
 use crate::needs::Test;
 use crate::support::harness::{Cluster, until};
-use crate::support::scripted_node::{Node, encoded, nobody, take};
+use crate::support::scripted_node::{Node, accept_submits, closed_addr, encoded};
 
 pub(crate) fn tests() -> Vec<Test> {
     for_both_clients! {
         [] => {
-            a_follower_is_enough_when_the_leader_refuses_connections,
-            a_follower_is_enough_when_another_cluster_has_the_leaders_address,
-            a_follower_is_enough_when_it_has_the_leaders_address,
+            follower_forwards_when_the_leader_refuses_connections,
+            follower_forwards_when_another_cluster_has_the_leaders_address,
+            follower_forwards_when_it_has_the_leaders_address,
             a_worker_forwards_until_the_leader_responds,
             the_error_names_the_leader_when_the_follower_does_not_forward,
         }
@@ -130,22 +130,22 @@ fn start(
     cluster
 }
 
-fn a_follower_is_enough_when_the_leader_refuses_connections(mut program: Program) {
-    let _cluster = start(&mut program, &Arc::default(), |_, _| nobody());
+fn follower_forwards_when_the_leader_refuses_connections(mut program: Program) {
+    let _cluster = start(&mut program, &Arc::default(), |_, _| closed_addr());
     program.submit(10).expect(0, "");
 }
 
-fn a_follower_is_enough_when_another_cluster_has_the_leaders_address(mut program: Program) {
+fn follower_forwards_when_another_cluster_has_the_leaders_address(mut program: Program) {
     let mut other = Node::bind();
     other.welcome.cluster = ClusterId([0x0f; 16]);
     let addr = other.addr.clone();
-    let seen = other.serve(take);
+    let seen = other.serve(accept_submits);
     let _cluster = start(&mut program, &Arc::default(), |_, _| addr.clone());
     program.submit(10).expect(0, "");
     assert_eq!(seen.requests(), []);
 }
 
-fn a_follower_is_enough_when_it_has_the_leaders_address(mut program: Program) {
+fn follower_forwards_when_it_has_the_leaders_address(mut program: Program) {
     let _cluster = start(&mut program, &Arc::default(), |_, proxy| proxy.to_owned());
     program.submit(10).expect(0, "");
 }
@@ -177,7 +177,7 @@ fn a_worker_forwards_until_the_leader_responds(mut program: Program) {
 
 fn the_error_names_the_leader_when_the_follower_does_not_forward(mut program: Program) {
     let network = Arc::new(Network { hides_forward: true.into(), ..Network::default() });
-    let cluster = start(&mut program, &network, |_, _| nobody());
+    let cluster = start(&mut program, &network, |_, _| closed_addr());
     let ended = program.submit(5);
     // Under heavy load the follower may have won an election in the meantime.
     if ended.code != Some(0) {

@@ -6,7 +6,7 @@ use raftq::wire::message::Code;
 
 use super::program::{Program, for_both_clients};
 use crate::needs::Test;
-use crate::support::scripted_node::{Node, Seen, nobody, take};
+use crate::support::scripted_node::{Node, Received, accept_submits, closed_addr};
 
 pub(crate) fn tests() -> Vec<Test> {
     for_both_clients! {
@@ -19,10 +19,10 @@ pub(crate) fn tests() -> Vec<Test> {
     }
 }
 
-fn rejecting(code: Code) -> (String, Seen) {
+fn rejecting(code: Code) -> (String, Received) {
     let mut node = Node::bind();
     node.reject = Some(Reject::new(code, "scripted rejection"));
-    (node.addr.clone(), node.serve(take))
+    (node.addr.clone(), node.serve(accept_submits))
 }
 
 fn use_token(program: &Program) {
@@ -31,7 +31,7 @@ fn use_token(program: &Program) {
 
 fn a_worker_keeps_trying_while_only_a_minority_rejects_its_token(mut program: Program) {
     let (empty, seen) = rejecting(Code::Unauthenticated);
-    program.addrs = [empty, nobody(), nobody()].join(",");
+    program.addrs = [empty, closed_addr(), closed_addr()].join(",");
     use_token(&program);
     program.submit(4).expect(4, "scripted rejection");
     let before = seen.connections();
@@ -41,7 +41,7 @@ fn a_worker_keeps_trying_while_only_a_minority_rejects_its_token(mut program: Pr
 }
 
 fn a_token_that_half_of_the_nodes_reject_fails_before_the_timeout(mut program: Program) {
-    program.addrs = [rejecting(Code::Unauthenticated).0, nobody()].join(",");
+    program.addrs = [rejecting(Code::Unauthenticated).0, closed_addr()].join(",");
     use_token(&program);
     program.expect_prompt_rejection("scripted rejection");
 }
@@ -50,7 +50,7 @@ fn a_node_that_rejects_a_token_is_skipped_for_one_that_accepts_it(mut program: P
     let good = Node::bind();
     let [first, second] = [(); 2].map(|()| rejecting(Code::Unauthenticated).0);
     program.addrs = [first, second, good.addr.clone()].join(",");
-    good.serve(take);
+    good.serve(accept_submits);
     use_token(&program);
     program.submit(30).expect(0, "");
 }

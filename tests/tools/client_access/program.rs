@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::needs::{python, python_path};
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{self, Cluster, PATIENCE, until};
+use crate::support::harness::{self, Cluster, WAIT_TIMEOUT, until};
 
 const PYTHON_WORKER: &str = "import os, raftq
 worker = raftq.Worker(os.environ['RAFTQ_ADDRS'], name='tested')
@@ -120,8 +120,8 @@ impl Program {
     /// Checks that a submit is rejected well before its timeout.
     pub(crate) fn expect_prompt_rejection(&self, text: &str) {
         let began = Instant::now();
-        self.submit(2 * u32::try_from(PATIENCE.as_secs()).unwrap()).expect(self.denied(), text);
-        assert!(began.elapsed() < PATIENCE);
+        self.submit(2 * u32::try_from(WAIT_TIMEOUT.as_secs()).unwrap()).expect(self.denied(), text);
+        assert!(began.elapsed() < WAIT_TIMEOUT);
     }
 
     /// Starts a worker for the queue `mail`.

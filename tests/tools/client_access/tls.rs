@@ -11,12 +11,12 @@ use super::program::{Language, Program, for_both_clients, set_mode};
 use crate::needs::Test;
 use crate::support::certificates::{PREAMBLE, UNSUPPORTED, read};
 use crate::support::harness::Cluster;
-use crate::support::scripted_node::silent;
+use crate::support::scripted_node::silent_listener;
 
 pub(crate) fn tests() -> Vec<Test> {
     for_both_clients! {
         [] => {
-            a_tls_failure_is_reported_as_that,
+            tls_failure_is_reported_as_a_tls_failure,
             a_client_key_that_others_can_read_is_rejected,
             revocation_lists_and_unknown_blocks_are_rejected,
             an_intermediate_ca_is_trusted,
@@ -51,7 +51,7 @@ fn switch_to(ca: &Pair, cluster: &mut Cluster) {
     write_private(&settings.join("ca.crt"), &ca.certificate);
     write_private(&settings.join("client.pem"), &client_pem(ca));
     cluster.spawn(1);
-    cluster.wait_whole();
+    cluster.wait_connected();
 }
 
 fn start(ca: &Pair, program: &mut Program) -> Cluster {
@@ -63,14 +63,14 @@ fn start(ca: &Pair, program: &mut Program) -> Cluster {
     cluster
 }
 
-fn a_tls_failure_is_reported_as_that(mut program: Program) {
+fn tls_failure_is_reported_as_a_tls_failure(mut program: Program) {
     let [ca, other] = [(); 2].map(|()| new_authority(now()).unwrap());
     let cluster = start(&ca, &mut program);
     program.write_setting("client.pem", client_pem(&other));
     program.submit(5).expect(4, "TLS failure: the node rejected the client certificate");
 
     // The last thing that happens is a timeout at the second address.
-    let (_listener, unresponsive) = silent();
+    let (_listener, unresponsive) = silent_listener();
     program.addrs = format!("{},{unresponsive}", cluster.addrs());
     program.write_setting("ca.crt", &other.certificate);
     let ended = program.submit(5);

@@ -87,7 +87,7 @@ fn an_unreadable_credential_is_reported_as_permission_denied() {
         let mut command = Command::new(&binary);
         command.args([
             "--addrs",
-            &crate::support::scripted_node::nobody(),
+            &crate::support::scripted_node::closed_addr(),
             "--timeout",
             "1s",
             "list",

@@ -65,7 +65,7 @@ fn python_worker_and_idle_client_find_moved_nodes() {
     let _worker = Python::start("scripts", &["tests/tools/python/worker.py", seed, "only"]);
     client.submit(1);
     until("the worker", || cluster.ok(&["workers", "--json"]).contains("\"live\"").then_some(()));
-    cluster.lose_every_address(leader);
+    cluster.move_peers_and_kill(leader);
     // The payload is so large that the write fails before the client reads anything.
     client.submit(1_000_000);
     // The worker has not reported yet, so it opens its connection for reports only now.
@@ -88,7 +88,7 @@ fn the_released_python_client_keeps_its_connection_and_follows_a_hint_to_a_new_n
     });
     client.submit(1);
     cluster.ok(&["cluster", "remove", "1"]);
-    cluster.wait_end(1);
+    cluster.wait_exit(1);
     client.submit(1);
     assert_eq!(cluster.ok(&["list", "--queue", "kept", "--json"]).lines().count(), 4);
 }

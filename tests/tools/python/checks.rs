@@ -2,7 +2,7 @@
 
 use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, quoted};
-use crate::support::shell::{Said, shell};
+use crate::support::shell::{ExitAndOutput, shell};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -20,10 +20,10 @@ pub(crate) fn tests() -> Vec<Test> {
             forked_copies_of_a_worker_are_separate_workers,
             a_doubled_sigterm_is_one_graceful_stop,
             a_withdrawn_job_is_reported_when_its_handler_returns,
-            a_timed_out_handler_keeps_its_place_in_the_limit,
-            a_job_behind_a_stuck_handler_is_given_back,
+            timed_out_handler_still_counts_towards_the_limit,
+            job_behind_a_stuck_handler_is_released,
             a_worker_with_stuck_handlers_logs_their_stacks_and_exits,
-            a_job_from_an_older_node_gets_the_whole_grace,
+            job_from_an_older_node_gets_the_whole_grace_period,
             reused_threads_fill_every_slot_and_inherit_no_failure,
             a_worker_starts_and_stops_without_polling,
             a_worker_polls_the_new_leader_while_the_old_one_is_frozen,
@@ -32,7 +32,7 @@ pub(crate) fn tests() -> Vec<Test> {
 }
 
 /// Runs Python with `scripts/raftq.py` on its path.
-fn run(cluster: &Cluster, arguments: &str) -> Said {
+fn run(cluster: &Cluster, arguments: &str) -> ExitAndOutput {
     let (python, root) = (quoted(python()), quoted(env!("CARGO_MANIFEST_DIR")));
     let path = format!("{}:{root}/tests/tools/python", quoted(python_path()));
     shell(cluster, &format!("PYTHONPATH={path} exec {python} -B -m {arguments}"))
@@ -112,11 +112,11 @@ fn a_costly_retry_becomes_a_bulk_operation() {
     check(&single_node(), "client_checks costly_retry");
 }
 
-fn a_timed_out_handler_keeps_its_place_in_the_limit() {
+fn timed_out_handler_still_counts_towards_the_limit() {
     check(&single_node(), "worker_checks timed_out_handler");
 }
 
-fn a_job_behind_a_stuck_handler_is_given_back() {
+fn job_behind_a_stuck_handler_is_released() {
     check(&single_node(), "worker_checks job_behind_a_stuck_handler");
 }
 
@@ -134,7 +134,7 @@ fn a_worker_polls_the_new_leader_while_the_old_one_is_frozen() {
     check(&cluster, &format!("worker_checks frozen_leader {pids}"));
 }
 
-fn a_job_from_an_older_node_gets_the_whole_grace() {
+fn job_from_an_older_node_gets_the_whole_grace_period() {
     check(&single_node(), "worker_checks older_node");
 }
 

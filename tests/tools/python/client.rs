@@ -12,9 +12,9 @@ use crate::support::shell::{ok, shell};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            the_python_client_speaks_to_the_cluster,
-            python_has_streams_options_and_whole_exceptions,
-            python_client_sees_what_a_job_prints,
+            python_client_works_with_and_without_tls,
+            python_supports_streams_options_and_full_exceptions,
+            python_client_follows_job_output,
         }
     }
 }
@@ -73,15 +73,15 @@ with Client(sys.argv[1].split(",")) as client:
 print("all is well")
 "#;
 
-fn the_python_client_speaks_to_the_cluster() {
+fn python_client_works_with_and_without_tls() {
     let python = python();
     let cluster = Cluster::start("python", 3, &[]);
-    python_speaks_to(&cluster, python);
+    check_python_client(&cluster, python);
     drop(cluster);
-    python_speaks_to(&Cluster::start_encrypted("python-tls", 3, &[]), python);
+    check_python_client(&Cluster::start_encrypted("python-tls", 3, &[]), python);
 }
 
-fn python_speaks_to(cluster: &Cluster, python: &str) {
+fn check_python_client(cluster: &Cluster, python: &str) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py");
     let run = |args: &[&str]| {
         let output = Command::new(python)
@@ -115,7 +115,7 @@ fn python_speaks_to(cluster: &Cluster, python: &str) {
     assert_eq!(code, Some(0), "{out}{told}");
 }
 
-fn python_has_streams_options_and_whole_exceptions() {
+fn python_supports_streams_options_and_full_exceptions() {
     let python = python();
     let cluster = Cluster::start("python commands", 1, &[]);
     let (python, root) = (harness::quoted(python), harness::quoted(env!("CARGO_MANIFEST_DIR")));
@@ -133,7 +133,7 @@ fn python_has_streams_options_and_whole_exceptions() {
     assert_eq!(shell(&cluster, &released), ok("a\nb\nc\n", ""));
 }
 
-fn python_client_sees_what_a_job_prints() {
+fn python_client_follows_job_output() {
     let python = python();
     let cluster = Cluster::start("logs python", 3, &[]);
     let gate = Gate::new(&cluster, "gate");

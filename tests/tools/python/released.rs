@@ -12,19 +12,19 @@ use crate::support::released::{path, release_dir, unpack_python_file};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            python_file_of_43d448b_works_at_this_node,
-            python_file_of_04e96b8_works_at_this_node,
-            python_file_of_8e84b4f_works_at_this_node,
-            python_file_of_4c6ec0e_works_at_this_node,
-            python_file_of_87a25dc_works_at_this_node,
-            python_file_of_e30625d_works_at_this_node,
-            python_program_of_43d448b_works_with_the_file_of_today,
-            python_command_line_of_43d448b_works_at_this_node,
-            python_command_line_of_04e96b8_works_at_this_node,
-            python_command_line_of_8e84b4f_works_at_this_node,
-            python_command_line_of_4c6ec0e_works_at_this_node,
-            python_command_line_of_87a25dc_works_at_this_node,
-            python_command_line_of_e30625d_works_at_this_node,
+            python_file_of_43d448b_works_with_the_current_node,
+            python_file_of_04e96b8_works_with_the_current_node,
+            python_file_of_8e84b4f_works_with_the_current_node,
+            python_file_of_4c6ec0e_works_with_the_current_node,
+            python_file_of_87a25dc_works_with_the_current_node,
+            python_file_of_e30625d_works_with_the_current_node,
+            python_program_of_43d448b_works_with_the_current_file,
+            python_command_line_of_43d448b_works_with_the_current_node,
+            python_command_line_of_04e96b8_works_with_the_current_node,
+            python_command_line_of_8e84b4f_works_with_the_current_node,
+            python_command_line_of_4c6ec0e_works_with_the_current_node,
+            python_command_line_of_87a25dc_works_with_the_current_node,
+            python_command_line_of_e30625d_works_with_the_current_node,
             python_package_of_8e84b4f_runs_tasks,
             python_package_of_4c6ec0e_runs_tasks,
             python_package_of_87a25dc_runs_tasks,
@@ -54,7 +54,7 @@ fn started(name: &str) -> Cluster {
 }
 
 /// Returns the exit code, and stdout followed by stderr.
-fn said(output: &Output) -> (Option<i32>, String) {
+fn exit_and_output(output: &Output) -> (Option<i32>, String) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout) + &text(&output.stderr))
 }
@@ -66,59 +66,59 @@ fn run_program(module: impl FnOnce(&Path) -> PathBuf) {
     let cluster = started("released program");
     let program = python.arg(path("program.py")).arg(cluster.addrs());
     let output = program.env("PYTHONPATH", module(cluster.dir())).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output).1);
+    assert!(output.status.success(), "{}", exit_and_output(&output).1);
     assert_eq!(output.stdout, b"all is well\n");
 }
 
-fn python_file_of_43d448b_works_at_this_node() {
+fn python_file_of_43d448b_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("43d448b", dir));
 }
 
-fn python_file_of_04e96b8_works_at_this_node() {
+fn python_file_of_04e96b8_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("04e96b8", dir));
 }
 
-fn python_file_of_8e84b4f_works_at_this_node() {
+fn python_file_of_8e84b4f_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("8e84b4f", dir));
 }
 
-fn python_file_of_4c6ec0e_works_at_this_node() {
+fn python_file_of_4c6ec0e_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("4c6ec0e", dir));
 }
 
-fn python_file_of_87a25dc_works_at_this_node() {
+fn python_file_of_87a25dc_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("87a25dc", dir));
 }
 
-fn python_file_of_e30625d_works_at_this_node() {
+fn python_file_of_e30625d_works_with_the_current_node() {
     run_program(|dir| unpack_python_file("e30625d", dir));
 }
 
-fn python_program_of_43d448b_works_with_the_file_of_today() {
+fn python_program_of_43d448b_works_with_the_current_file() {
     run_program(|_| python_path().into());
 }
 
-fn python_command_line_of_43d448b_works_at_this_node() {
+fn python_command_line_of_43d448b_works_with_the_current_node() {
     run_subcommands("43d448b");
 }
 
-fn python_command_line_of_04e96b8_works_at_this_node() {
+fn python_command_line_of_04e96b8_works_with_the_current_node() {
     run_subcommands("04e96b8");
 }
 
-fn python_command_line_of_8e84b4f_works_at_this_node() {
+fn python_command_line_of_8e84b4f_works_with_the_current_node() {
     run_subcommands("8e84b4f");
 }
 
-fn python_command_line_of_4c6ec0e_works_at_this_node() {
+fn python_command_line_of_4c6ec0e_works_with_the_current_node() {
     run_subcommands("4c6ec0e");
 }
 
-fn python_command_line_of_87a25dc_works_at_this_node() {
+fn python_command_line_of_87a25dc_works_with_the_current_node() {
     run_subcommands("87a25dc");
 }
 
-fn python_command_line_of_e30625d_works_at_this_node() {
+fn python_command_line_of_e30625d_works_with_the_current_node() {
     run_subcommands("e30625d");
 }
 
@@ -129,7 +129,7 @@ fn run_subcommands(release: &str) {
     let run = |args: &[&str]| {
         let mut command = interpreter();
         command.arg(&file).args(args).env("RAFTQ_ADDRS", cluster.addrs());
-        said(&command.output().unwrap())
+        exit_and_output(&command.output().unwrap())
     };
     let submit = |args: &[&str]| run(&[&["submit"], args].concat());
     assert_eq!(submit(&["--wait", "--", "echo", "hello"]), (Some(0), "hello\n".into()));
@@ -247,6 +247,6 @@ fn run_tasks(release: &str, program: impl Fn(&Path) -> Command) {
     worker.wait().unwrap();
     let log = fs::read_to_string(dir.join("worker.log")).unwrap();
     fs::remove_dir_all(&dir).unwrap();
-    let (code, text) = said(&output.unwrap());
+    let (code, text) = exit_and_output(&output.unwrap());
     assert!(code == Some(0) && text.contains("round passed"), "{text}\n--- the worker\n{log}");
 }

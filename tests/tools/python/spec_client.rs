@@ -6,10 +6,10 @@ use crate::needs::{PYTHON, Test, python, tests};
 use crate::support::harness::Cluster;
 
 pub(crate) fn tests() -> Vec<Test> {
-    tests! { [PYTHON] => { client_of_the_specification_runs_a_job_through_any_node, } }
+    tests! { [PYTHON] => { example_client_in_the_specification_runs_a_job_through_any_node, } }
 }
 
-fn client_of_the_specification_runs_a_job_through_any_node() {
+fn example_client_in_the_specification_runs_a_job_through_any_node() {
     let (_, rest) = include_str!("../../../wire-spec.md").split_once("```python\n").unwrap();
     let (source, _) = rest.split_once("```").unwrap();
     assert!(source.lines().count() <= 40, "{} lines", source.lines().count());

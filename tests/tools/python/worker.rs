@@ -12,7 +12,7 @@ use raftq::types::{JobId, Tag};
 use raftq::wire::message::Filter;
 
 use crate::needs::{PYTHON, Test, python, python_path, tests};
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::repeat::repeat;
 use crate::support::watchdog::Watchdog;
 
@@ -21,16 +21,16 @@ pub(crate) fn tests() -> Vec<Test> {
         [PYTHON] => {
             python_worker_completes_everything_while_the_leader_is_killed,
             python_workers_keep_their_jobs_while_the_leader_is_frozen,
-            python_worker_killed_with_jobs_in_hand_leaves_them_to_another,
-            python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs,
-            python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job,
+            jobs_of_a_killed_python_worker_are_reassigned,
+            python_worker_keeps_its_jobs_while_a_handler_holds_the_gil,
+            python_worker_holding_the_gil_times_out_and_gets_no_more_jobs,
             python_heartbeats_fall_back_to_a_thread_with_a_warning,
             python_worker_reregisters_after_lease_expiry,
             python_worker_outage_costs_no_attempt,
-            python_worker_reports_how_handlers_end,
+            python_worker_reports_each_handler_outcome,
             invalid_python_worker_is_rejected,
             python_submit_prints_id_to_stderr_if_stdout_fails,
-            python_worker_reports_a_timeout_after_kill_after_and_begins_nothing_beside_handlers_that_are_stuck,
+            python_worker_reports_timeouts_and_keeps_the_slots_of_stuck_handlers,
             python_worker_stops_gracefully,
         }
     }
@@ -90,10 +90,10 @@ impl World {
 
     /// Waits until all of these jobs have finished.
     fn ended(&self, ids: &[JobId]) -> Vec<JobView> {
-        let jobs = self.client.wait(ids, Some(PATIENCE)).unwrap();
+        let jobs = self.client.wait(ids, Some(WAIT_TIMEOUT)).unwrap();
         let jobs: Vec<JobView> = jobs.into_iter().map(Result::unwrap).collect();
         let open: Vec<&JobView> = jobs.iter().filter(|job| !job.status.is_final()).collect();
-        assert!(open.is_empty(), "not ended within {PATIENCE:?}: {open:?}");
+        assert!(open.is_empty(), "not ended within {WAIT_TIMEOUT:?}: {open:?}");
         jobs
     }
 
@@ -110,17 +110,17 @@ impl World {
 }
 
 impl Python {
-    fn said(&self) -> String {
+    fn stdout_text(&self) -> String {
         fs::read_to_string(&self.said).unwrap()
     }
 
-    fn told(&self) -> String {
+    fn stderr_text(&self) -> String {
         fs::read_to_string(&self.told).unwrap()
     }
 
     /// Counts the lines of stdout that start with this word.
     fn count(&self, word: &str) -> usize {
-        self.said().lines().filter(|line| line.split(' ').next() == Some(word)).count()
+        self.stdout_text().lines().filter(|line| line.split(' ').next() == Some(word)).count()
     }
 
     fn signal(&self, signal: &str) {
@@ -150,9 +150,9 @@ impl Python {
     /// Waits for a successful exit, and returns the worker's summary line.
     fn end(mut self) -> String {
         let status = until("the worker ends", || self.child.try_wait().unwrap());
-        assert!(status.success(), "{status}: {}", self.told());
+        assert!(status.success(), "{status}: {}", self.stderr_text());
         // Handlers may print more lines after the summary.
-        let said = self.said();
+        let said = self.stdout_text();
         said.lines().find(|line| line.starts_with("finished ")).unwrap_or_default().to_owned()
     }
 }
@@ -172,7 +172,12 @@ impl Drop for Python {
         self.child.kill().ok();
         self.child.wait().ok();
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}--- stderr\n{}", self.said.display(), self.said(), self.told());
+            eprintln!(
+                "--- {}\n{}--- stderr\n{}",
+                self.said.display(),
+                self.stdout_text(),
+                self.stderr_text()
+            );
         }
     }
 }
@@ -201,8 +206,8 @@ fn kill_leader() -> Result<(), String> {
             "{job:?}"
         );
     }
-    world.cluster.wait_whole();
-    let has_kept_lease = !worker.told().contains("no heartbeat response for");
+    world.cluster.wait_connected();
+    let has_kept_lease = !worker.stderr_text().contains("no heartbeat response for");
     // The lease of 2.5 s has to cover 1 s between heartbeats, and up to 1 s for the election.
     watchdog.assert(has_kept_lease, Duration::from_millis(500), "the worker lost its lease")?;
     worker.signal("TERM");
@@ -240,7 +245,7 @@ fn freeze_leader() -> Result<(), String> {
     }
     let jobs = world.ended(&ids);
     let have_kept_leases =
-        workers.iter().all(|it| !it.told().contains("no heartbeat response for"));
+        workers.iter().all(|it| !it.stderr_text().contains("no heartbeat response for"));
     watchdog.assert(have_kept_leases, Duration::from_millis(500), "a worker lost its lease")?;
     for job in jobs {
         assert_eq!((job.status, job.attempt), (Status::Completed, 1), "{job:?}");
@@ -252,7 +257,7 @@ fn freeze_leader() -> Result<(), String> {
     Ok(())
 }
 
-fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {
+fn jobs_of_a_killed_python_worker_are_reassigned() {
     let world = World::new("python killed");
     let first = world.worker("first");
     let heartbeats = first.heartbeats();
@@ -278,7 +283,7 @@ fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {
     assert_eq!(second.end(), "finished 4 abandoned 0");
 }
 
-fn python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs() {
+fn python_worker_keeps_its_jobs_while_a_handler_holds_the_gil() {
     let world = World::new("python busy");
     let first = world.worker("first");
     let jobs = world.submit([Job::payload("busy", "first 5"), Job::payload("work", "5000")]);
@@ -294,7 +299,7 @@ fn python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs() {
     assert_eq!(second.end(), "finished 0 abandoned 0");
 }
 
-fn python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job() {
+fn python_worker_holding_the_gil_times_out_and_gets_no_more_jobs() {
     let world = World::new("python late");
     let first = world.worker("first");
     let brief = Duration::from_millis(1);
@@ -331,7 +336,7 @@ fn python_heartbeats_fall_back_to_a_thread_with_a_warning() {
     send("KILL", worker.heartbeats());
     let job = &world.ended(&ids)[0];
     assert_eq!((job.status, job.attempt), (Status::Completed, 1), "{job:?}");
-    assert!(worker.told().contains("so a thread sends them"), "{}", worker.told());
+    assert!(worker.stderr_text().contains("so a thread sends them"), "{}", worker.stderr_text());
     worker.signal("TERM");
     assert_eq!(worker.end(), "finished 1 abandoned 0");
 }
@@ -355,7 +360,7 @@ fn python_worker_reregisters_after_lease_expiry() {
     assert_eq!(next.worker.as_ref().unwrap().to_string(), "first", "it is given jobs again");
     let now: Vec<JobView> = ids.iter().map(|id| world.get(*id)).collect();
     assert_eq!(now, jobs, "waking up changed nothing");
-    assert!(first.told().contains("registers again"), "{}", first.told());
+    assert!(first.stderr_text().contains("registers again"), "{}", first.stderr_text());
     first.signal("TERM");
     assert_eq!(first.end(), "finished 1 abandoned 4");
 }
@@ -395,7 +400,7 @@ fn kill_all_nodes() -> Result<(), String> {
     timing
 }
 
-fn python_worker_reports_how_handlers_end() {
+fn python_worker_reports_each_handler_outcome() {
     let world = World::new("python ends");
     let worker = world.worker("only");
     let ask = |what: &str| Job::payload("end", what.to_owned());
@@ -422,7 +427,10 @@ fn python_worker_reports_how_handlers_end() {
         assert_eq!((job.status, job.error.as_deref()), (Status::Failed, Some(error)));
     }
     assert_eq!((thrice.status, thrice.attempt), (Status::Completed, 3), "{thrice:?}");
-    assert!(worker.told().contains("Traceback"), "the whole of it is for whoever runs the worker");
+    assert!(
+        worker.stderr_text().contains("Traceback"),
+        "the whole of it is for whoever runs the worker"
+    );
     worker.signal("INT");
     assert_eq!(worker.end(), "finished 10 abandoned 0");
 }
@@ -459,7 +467,7 @@ print("all is said")
 fn invalid_python_worker_is_rejected() {
     let world = World::new("python wrong");
     let output = Command::new("timeout")
-        .arg(PATIENCE.as_secs().to_string())
+        .arg(WAIT_TIMEOUT.as_secs().to_string())
         .args([python(), "-c", WRONG, &world.cluster.addrs()])
         .env("PYTHONPATH", python_path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -483,8 +491,7 @@ fn python_submit_prints_id_to_stderr_if_stdout_fails() {
     assert_eq!(output.status.code(), Some(1), "{told}");
 }
 
-fn python_worker_reports_a_timeout_after_kill_after_and_begins_nothing_beside_handlers_that_are_stuck()
- {
+fn python_worker_reports_timeouts_and_keeps_the_slots_of_stuck_handlers() {
     let world = World::new("python timeout");
     let worker = world.worker("first");
     let brief = Duration::from_millis(200);
@@ -504,7 +511,7 @@ fn python_worker_reports_a_timeout_after_kill_after_and_begins_nothing_beside_ha
     fs::write(&gate, "").unwrap();
     let next = world.ended(&next);
     assert_eq!(next[0].output, b"next"[..]);
-    let said = worker.said();
+    let said = worker.stdout_text();
     let place = |word: &str| said.lines().position(|line| line.starts_with(word)).unwrap();
     assert!(place("heard") < place("end"), "begun beside four that are stuck: {said}");
     worker.signal("TERM");

@@ -11,7 +11,7 @@ use raftq_tiny::{Body, Client, JobId, new_job_id};
 
 use crate::ports::free_addr;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PAYLOAD: Body = Body::Payload(b"hello");
 
 /// Nodes on loopback. Dropping the cluster kills them and deletes their files.
@@ -125,14 +125,14 @@ fn wait_returns_output_and_exit_code() {
     let cluster = Cluster::start(1, &[]);
     let (mut client, id) = (cluster.client(), new_job_id());
     client.submit(id, "default", Body::Command(&["sh", "-c", "echo hello; exit 3"])).unwrap();
-    let job = client.wait(id, PATIENCE).unwrap();
+    let job = client.wait(id, WAIT_TIMEOUT).unwrap();
     assert_eq!((job.status.as_str(), job.exit_code), ("failed", Some(3)));
     assert_eq!(job.output, b"hello\n");
     assert_eq!(client.cancel(id).unwrap_err().name, "FAILED_PRECONDITION");
 }
 
 #[test]
-fn payload_waits_until_it_is_cancelled() {
+fn payload_job_stays_pending_until_cancelled() {
     let cluster = Cluster::start(1, &["--slots", "0"]);
     let (mut client, id) = (cluster.client(), new_job_id());
     client.submit(id, "mail", PAYLOAD).unwrap();
@@ -151,7 +151,7 @@ fn invalid_requests_are_rejected() {
     let cluster = Cluster::start(1, &["--slots", "0"]);
     let (mut client, id) = (cluster.client(), new_job_id());
     assert_eq!(client.get(id).unwrap_err().name, "NOT_FOUND");
-    assert_eq!(client.wait(id, PATIENCE).unwrap_err().name, "NOT_FOUND");
+    assert_eq!(client.wait(id, WAIT_TIMEOUT).unwrap_err().name, "NOT_FOUND");
     assert_eq!(client.cancel(id).unwrap_err().name, "NOT_FOUND");
     let error = client.submit(id, "mail", Body::Payload(&vec![0; 5 << 20])).unwrap_err();
     assert_eq!((error.name.as_str(), error.unknown), ("INVALID_ARGUMENT", false));

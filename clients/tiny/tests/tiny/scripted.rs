@@ -107,7 +107,7 @@ fn lost_response_is_retried_with_the_same_id() {
 }
 
 #[test]
-fn node_that_freezes_in_a_response_is_left() {
+fn client_retries_after_a_stalled_response() {
     submit(vec![Step::Send(submitted()[..10].to_vec()), Step::Send(submitted())]).0.unwrap();
 }
 
@@ -148,7 +148,7 @@ fn backoff_grows_and_respects_retry_after() {
 }
 
 #[test]
-fn giving_up_is_definite_unless_a_response_was_lost() {
+fn failure_is_definite_unless_a_response_was_lost() {
     let full = || refuse("RESOURCE_EXHAUSTED", 50_000);
     let error = submit(vec![full()]).0.unwrap_err();
     assert_eq!((error.name.as_str(), error.unknown), ("RESOURCE_EXHAUSTED", false));
@@ -158,7 +158,7 @@ fn giving_up_is_definite_unless_a_response_was_lost() {
 }
 
 #[test]
-fn only_already_exists_settles_a_lost_response() {
+fn only_already_exists_resolves_an_unknown_outcome() {
     assert!(submit(vec![Step::Disconnect, refuse("PERMISSION_DENIED", 0)]).0.unwrap_err().unknown);
     assert!(!submit(vec![Step::Disconnect, refuse("ALREADY_EXISTS", 0)]).0.unwrap_err().unknown);
 }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_outage_is_waited_out_and_an_unknown_outcome_stays_unknown() {
+    fn only_outages_are_retried_and_unknown_outcomes_are_preserved() {
         let (job, story) = (Some(JobId::default()), Box::<Story>::default);
         let outage = [Error::Unknown(story()), Error::NoLeader(story()), Error::Timeout(story())];
         let unknown = Some(Error::Unknown(story()));

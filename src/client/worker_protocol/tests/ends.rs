@@ -30,7 +30,7 @@ fn count_starts(orders: &[DriverAction]) -> usize {
 
 /// The leader has reused a slot before the worker knows which job was cancelled.
 #[test]
-fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
+fn queued_job_starts_after_a_cancelled_job_stops() {
     let mut protocol = full_worker();
     let orders = protocol.step(at(100));
     assert_eq!(
@@ -55,7 +55,7 @@ fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
 }
 
 #[test]
-fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
+fn job_cancelled_while_queued_never_starts() {
     let mut protocol = full_worker();
     let (tag, _) = find_call(&protocol.step(at(100)), "HEARTBEAT").unwrap();
     let both = [(8, Some(Status::Cancelled)), (9, Some(Status::Cancelled))];
@@ -66,7 +66,7 @@ fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
 }
 
 #[test]
-fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
+fn release_is_retried_until_acknowledged() {
     let (protocol, _) = busy_worker(&[7, 8]);
     let mut protocol = protocol.with_commands();
     protocol.record_release(Fence(7));
@@ -115,7 +115,7 @@ fn unkillable_command_keeps_its_slot_after_reregistration() {
 }
 
 #[test]
-fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
+fn stopping_worker_releases_jobs_after_their_commands_exit() {
     let (protocol, _) = busy_worker(&[7]);
     let mut protocol = protocol.with_commands();
     protocol.stop(at(100));
@@ -131,7 +131,7 @@ fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
 }
 
 #[test]
-fn timeouts_are_left_to_the_guard_of_commands() {
+fn command_timeouts_are_left_to_the_guard() {
     let mut protocol = protocol(1).with_commands();
     let (tag, _) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.on_response(tag, Ok(Reply::Registered), at(1));
@@ -144,7 +144,7 @@ fn timeouts_are_left_to_the_guard_of_commands() {
 
 /// After a freeze, the worker checks the clock before it reads its guard's messages.
 #[test]
-fn command_that_completed_before_it_was_given_up_is_reported() {
+fn command_completed_before_abandonment_is_reported() {
     let mut protocol = busy_worker(&[7]).0.with_commands();
     assert_eq!(request_names(&protocol.step(at(5000))), ["abandon"]);
     protocol.on_finished(Fence(7), success(), at(5000));
@@ -171,7 +171,7 @@ fn saved_reports_are_sent_first() {
 /// If the other job were released sooner, it would return to the same incarnation and lose an
 /// attempt.
 #[test]
-fn guard_death_drains_spares_neighbours_and_reregisters() {
+fn guard_death_releases_other_jobs_and_reregisters() {
     let mut protocol = busy_worker(&[7, 8]).0.with_commands();
     protocol.on_guard_crash(Fence(7));
     protocol.record_release(Fence(8));
@@ -190,7 +190,7 @@ fn guard_death_drains_spares_neighbours_and_reregisters() {
 }
 
 #[test]
-fn worker_with_as_many_jobs_waiting_as_slots_keeps_them_and_asks_for_no_more() {
+fn worker_stops_reserving_when_its_backlog_is_full() {
     let mut protocol = full_worker();
     let (reserve, _) = find_call(&protocol.step(at(100)), "RESERVE").unwrap();
     protocol.on_response(

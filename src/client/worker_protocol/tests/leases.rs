@@ -91,7 +91,7 @@ fn leased_attempt_outlives_its_incarnation_and_is_adopted() {
 }
 
 #[test]
-fn expired_attempt_stays_lost_when_contact_returns() {
+fn expired_attempt_is_not_revived_by_reconnecting() {
     let mut protocol = worker_running(RunnerKind::Commands, vec![leased_assignment(8)]);
     let (tag, _) = registration(&protocol.step(at(13_900))).unwrap();
     assert_eq!(protocol.wake_at(), at(14_300));
@@ -210,7 +210,7 @@ fn cancelled_handler_reports_its_log_when_it_stops() {
 }
 
 #[test]
-fn job_waits_for_its_earlier_attempt() {
+fn new_attempt_waits_for_the_previous_one_to_stop() {
     for earlier_stops in [true, false] {
         let mut protocol = worker_running(RunnerKind::Handlers, vec![assignment(7)]);
         respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Pending))]));
@@ -229,7 +229,7 @@ fn job_waits_for_its_earlier_attempt() {
 }
 
 #[test]
-fn stopping_worker_reports_interruptions_once_it_is_known_to_drain() {
+fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(7)]);
     protocol.stop(at(10));
     let (tag, _) = find_call(&protocol.step(at(10)), "HEARTBEAT").unwrap();

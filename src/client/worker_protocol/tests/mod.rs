@@ -141,7 +141,7 @@ fn busy_worker(fences: &[u64]) -> (WorkerProtocol, CallTag) {
 }
 
 #[test]
-fn worker_registers_then_looks_for_jobs_and_beats_each_second() {
+fn worker_registers_then_reserves_and_sends_heartbeats() {
     let mut protocol = protocol(1);
     let orders = protocol.step(at(0));
     assert_eq!(request_names(&orders), ["REGISTER_WORKER"]);
@@ -186,7 +186,7 @@ fn worker_abandons_jobs_before_reassignment() {
 }
 
 #[test]
-fn lease_counts_from_when_the_answered_heartbeat_was_sent() {
+fn lease_starts_when_the_acknowledged_heartbeat_was_sent() {
     let (mut protocol, _) = busy_worker(&[4096]);
     let (early, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.step(at(2000));
@@ -197,7 +197,7 @@ fn lease_counts_from_when_the_answered_heartbeat_was_sent() {
 }
 
 #[test]
-fn answer_that_comes_when_the_lease_is_over_does_not_renew_it() {
+fn late_response_does_not_renew_an_expired_lease() {
     let (mut protocol, _) = busy_worker(&[4096]);
     let (beat, _) = find_call(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     // The process was frozen, and handles this response at 4.5 s before it checks the clock.
@@ -206,7 +206,7 @@ fn answer_that_comes_when_the_lease_is_over_does_not_renew_it() {
 }
 
 #[test]
-fn worker_that_wakes_up_too_late_begins_nothing() {
+fn worker_with_an_expired_lease_starts_no_jobs() {
     let (mut protocol, reserve) = busy_worker(&[4096]);
     protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(9000));
     let orders = protocol.step(at(9000));
@@ -308,7 +308,7 @@ fn invalid_registration_stops_the_worker() {
 }
 
 #[test]
-fn registration_without_an_answer_is_made_again_as_it_was() {
+fn unanswered_registration_is_retried_unchanged() {
     let mut protocol = protocol(1);
     let (tag, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.on_response(tag, Err(Error::Unknown(Box::<Story>::default())), at(3000));
@@ -332,7 +332,7 @@ fn duplicate_assignments_start_once() {
 }
 
 #[test]
-fn empty_answer_at_once_does_not_make_the_worker_spin() {
+fn immediate_empty_response_causes_no_busy_loop() {
     let (mut protocol, reserve) = busy_worker(&[1]);
     protocol.on_response(reserve, Ok(Reply::Reserved(Vec::new())), at(10));
     assert!(!request_names(&protocol.step(at(10))).contains(&"RESERVE"));
@@ -368,7 +368,7 @@ fn reports_are_batched_and_retried() {
 }
 
 #[test]
-fn end_of_an_abandoned_attempt_is_not_reported() {
+fn abandoned_attempt_is_not_reported() {
     let (mut protocol, _) = busy_worker(&[4096]);
     protocol.step(at(3000));
     protocol.on_finished(Fence(4096), success(), at(3100));
@@ -408,7 +408,7 @@ fn failing_reports_do_not_block_registration() {
 }
 
 #[test]
-fn registration_that_waited_for_slow_disks_gets_its_lease_from_a_heartbeat() {
+fn slow_registration_needs_a_heartbeat_before_jobs_start() {
     let (mut protocol, tag) = registering_worker();
     protocol.on_response(tag, Ok(Reply::Registered), at(2800));
     protocol.receive(assignment(7));
@@ -552,7 +552,7 @@ fn ack_with(intake: Intake, withdrawn: &[(u64, Option<Status>)]) -> Reply {
 }
 
 #[test]
-fn heartbeat_names_what_runs_and_what_is_withdrawn_is_ended_with_the_reason() {
+fn heartbeat_lists_running_jobs_and_withdrawn_ones_are_abandoned() {
     let (mut protocol, _) = busy_worker(&[7, 8, 9]);
     let over = [(7, Some(Status::Cancelled)), (9, None), (4, Some(Status::Cancelled))];
     let Request::Heartbeat { held, .. } =
@@ -586,7 +586,7 @@ fn heartbeats_rotate_through_many_jobs() {
 }
 
 #[test]
-fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
+fn drained_worker_exits_when_idle_unless_resumed() {
     for resumed in [false, true] {
         let (mut protocol, _) = busy_worker(&[7]);
         respond_to_heartbeat(&mut protocol, ack_with(Intake::Drain, &[]));
@@ -616,7 +616,7 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
 }
 
 #[test]
-fn of_two_workers_of_a_name_the_older_ends_and_the_newer_goes_on() {
+fn duplicate_name_stops_only_the_older_worker() {
     let (mut protocol, _) = busy_worker(&[7]);
     let now = protocol.session.heartbeat_due;
     let (tag, _) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
@@ -636,7 +636,7 @@ fn of_two_workers_of_a_name_the_older_ends_and_the_newer_goes_on() {
 }
 
 #[test]
-fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
+fn progress_precedes_the_report_and_stale_progress_triggers_a_heartbeat() {
     let (mut protocol, _) = busy_worker(&[7]);
     protocol.queue_progress(Fence(7), (40, "half".into()), at(10));
     protocol.queue_progress(Fence(1), (40, "of nothing".into()), at(10));

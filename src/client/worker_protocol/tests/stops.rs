@@ -23,7 +23,7 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
 
 /// The worker may be registered and receive jobs that would never run, so it checks and leaves.
 #[test]
-fn worker_that_stops_while_it_may_be_registered_finds_out_and_leaves() {
+fn stopping_worker_resolves_an_unknown_registration_and_deregisters() {
     let mut protocol = protocol(1);
     let (ask, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));
@@ -38,7 +38,7 @@ fn worker_that_stops_while_it_may_be_registered_finds_out_and_leaves() {
 }
 
 #[test]
-fn worker_that_leaves_sends_heartbeats_until_that_is_answered() {
+fn heartbeats_continue_until_deregistration_is_acknowledged() {
     let (mut protocol, _) = busy_worker(&[7]);
     protocol.stop(at(10));
     assert_eq!(request_names(&protocol.step(at(10))), ["abandon", "RELEASE_JOBS", "HEARTBEAT"]);
@@ -110,7 +110,7 @@ fn worker_that_never_registered_stops_at_once() {
 }
 
 #[test]
-fn job_that_comes_though_the_worker_drains_goes_back_after_another_heartbeat() {
+fn job_received_while_draining_is_released_after_a_heartbeat() {
     let (mut protocol, _) = busy_worker(&[7]);
     protocol.stop(at(10).after(GRACE));
     for fence in [None, Some(8)] {

@@ -144,7 +144,7 @@ fn every_command_round_trips() {
 }
 
 #[test]
-fn submit_has_the_bytes_that_logs_on_disk_hold() {
+fn submit_encoding_is_stable() {
     // These bytes are fixed. Changing them would make existing logs unreadable.
     let queue = QueueName::default();
     let sample = stamped(Command::SubmitJob(vec![
@@ -167,7 +167,7 @@ fn submit_has_the_bytes_that_logs_on_disk_hold() {
 }
 
 #[test]
-fn options_follow_the_body_in_the_bytes_that_logs_on_disk_hold() {
+fn option_and_command_encodings_are_stable() {
     // These bytes are also fixed.
     let bytes = encode(&stamped(Command::SubmitJob(vec![job_with_retries(1, 3)])));
     assert!(bytes.ends_with(b"\xa11\x82\xa8priority\x00\xa7retries\x03"), "{bytes:?}");
@@ -231,7 +231,7 @@ fn decode_rejects_trailing_bytes() {
 }
 
 #[test]
-fn decode_unknown_code_or_element_is_refused() {
+fn decode_rejects_unknown_codes_and_elements() {
     for bytes in [
         &[0x93, 1, 0, 0x90][..],
         &[0x93, 1, 10, 0x90],
@@ -247,7 +247,7 @@ fn decode_unknown_code_or_element_is_refused() {
 }
 
 #[test]
-fn decode_claimed_lengths_cost_nothing() {
+fn decode_rejects_huge_length_prefixes_without_allocating() {
     // Each input claims four billion items. It must be rejected as truncated, without allocating.
     for claim in [
         &[0x93, 1, 1, 0xdd, 0xff, 0xff, 0xff, 0xff][..],
@@ -263,7 +263,7 @@ fn decode_claimed_lengths_cost_nothing() {
 }
 
 #[test]
-fn decode_deep_nesting_is_refused() {
+fn decode_rejects_deep_nesting() {
     for opening in [0x91, 0x81, 0x93] {
         let mut bytes = vec![0x93, 1, 1];
         bytes.extend(std::iter::repeat_n(opening, 1 << 20));
@@ -287,7 +287,7 @@ proptest! {
     }
 
     #[test]
-    fn decode_of_a_changed_command_never_panics(
+    fn decode_never_panics_on_a_mutated_command(
         which in 0usize..12,
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),

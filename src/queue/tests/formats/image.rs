@@ -106,7 +106,7 @@ fn sample() -> Machine {
 }
 
 #[test]
-fn image_of_everything_restores_equal() {
+fn full_image_round_trips() {
     let machine = sample();
     let copy = restore(records(&machine)).unwrap();
     assert!(copy == machine);
@@ -117,7 +117,7 @@ fn image_of_everything_restores_equal() {
 }
 
 #[test]
-fn image_of_an_empty_machine_restores_equal() {
+fn empty_image_round_trips() {
     let machine = Machine::new();
     assert_eq!(records(&machine).len(), 2);
     assert!(restore(records(&machine)).unwrap() == machine);
@@ -141,7 +141,7 @@ fn records_are_bounded_and_group_small_jobs() {
 }
 
 #[test]
-fn restore_missing_any_record_is_refused() {
+fn restore_rejects_a_missing_record() {
     let records = records(&sample());
     assert_eq!(records.len(), 7);
     for missing in 0..records.len() {
@@ -153,7 +153,7 @@ fn restore_missing_any_record_is_refused() {
 }
 
 #[test]
-fn restore_records_twice_or_out_of_order_is_refused() {
+fn restore_rejects_duplicate_or_reordered_records() {
     let records = records(&sample());
     for at in 0..records.len() {
         let mut twice = records.clone();
@@ -177,7 +177,7 @@ fn with_sequence(records: &mut [Vec<u8>], from: u8, to: u8) {
 }
 
 #[test]
-fn restore_two_jobs_in_one_place_is_refused_whatever_their_queues() {
+fn restore_rejects_duplicate_sequence_numbers_across_queues() {
     for priority in [5, 6] {
         let mut rig = Rig::new();
         for (number, name) in [(1, "a"), (2, "b")] {
@@ -194,7 +194,7 @@ fn restore_two_jobs_in_one_place_is_refused_whatever_their_queues() {
 }
 
 #[test]
-fn restore_rules_out_of_bounds_is_refused() {
+fn restore_rejects_invalid_queue_rules() {
     let mut rig = Rig::new();
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(9))));
     let mut records = records(&rig.machine);
@@ -205,7 +205,7 @@ fn restore_rules_out_of_bounds_is_refused() {
 }
 
 #[test]
-fn restore_cron_out_of_bounds_is_refused() {
+fn restore_rejects_an_invalid_cron() {
     let mut rig = Rig::new();
     let cron = crate::queue::tests::crons::cron("c", Missed::Skip);
     rig.apply(Command::AddCron(AddCron {
@@ -224,7 +224,7 @@ fn restore_cron_out_of_bounds_is_refused() {
 }
 
 #[test]
-fn restore_other_version_is_refused() {
+fn restore_rejects_an_unsupported_version() {
     let mut records = records(&Machine::new());
     assert_eq!(records[0][3], 5, "the version");
     records[0][3] = 4;
@@ -232,7 +232,7 @@ fn restore_other_version_is_refused() {
 }
 
 #[test]
-fn restore_too_long_or_unknown_record_is_refused() {
+fn restore_rejects_oversized_or_unknown_records() {
     let mut restore = Restore::new();
     for record in [vec![0x92; RECORD_BYTES_MAX + 1], vec![], vec![0x92], vec![0x93, 0, 0]] {
         assert!(matches!(restore.push(&record), Err(ImageError::Malformed(_))));
@@ -242,7 +242,7 @@ fn restore_too_long_or_unknown_record_is_refused() {
 }
 
 #[test]
-fn restore_trailing_bytes_are_refused() {
+fn restore_rejects_trailing_bytes() {
     for at in 0..7 {
         let mut records = records(&sample());
         records[at].push(0xc0);
@@ -251,7 +251,7 @@ fn restore_trailing_bytes_are_refused() {
 }
 
 #[test]
-fn restore_any_changed_byte_is_refused_or_harmless() {
+fn any_changed_byte_is_rejected_or_harmless() {
     let machine = sample();
     let whole = records(&machine);
     let mut accepted = 0;
@@ -289,7 +289,7 @@ fn fence_bytes(machine: &Machine, number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn restore_two_jobs_under_one_token_is_refused() {
+fn restore_rejects_duplicate_fences() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 2);
@@ -301,7 +301,7 @@ fn restore_two_jobs_under_one_token_is_refused() {
 }
 
 #[test]
-fn restore_worker_chosen_without_a_free_slot_is_refused() {
+fn restore_rejects_an_assignment_without_a_free_slot() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register_commands("w", 7);
@@ -318,7 +318,7 @@ fn restore_worker_chosen_without_a_free_slot_is_refused() {
 }
 
 #[test]
-fn restore_two_endings_or_two_waiting_jobs_in_one_place_is_refused() {
+fn restore_rejects_duplicate_finish_or_sequence_numbers() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2, 3, 4]);
     rig.cancel(1);
@@ -358,7 +358,7 @@ proptest! {
 
 /// One record holds hundreds of small jobs.
 #[test]
-fn many_of_the_smallest_jobs_of_every_kind_come_back() {
+fn many_minimal_jobs_round_trip() {
     let mut machine = Machine::new();
     let mut index = 0;
     let mut apply = |machine: &mut Machine, command: Command| {

@@ -34,7 +34,7 @@ fn interruption_state(rig: &Rig, job: JobId) -> Option<(u32, u64, Option<u32>)> 
 
 /// U1: a level takes effect at its entry, so at the same index on every node.
 #[test]
-fn interruptions_count_from_the_entry_on_that_raises_the_level() {
+fn interruptions_are_counted_only_after_the_level_rises() {
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
     rig.submit(command(1));
@@ -52,7 +52,7 @@ fn interruptions_count_from_the_entry_on_that_raises_the_level() {
 }
 
 #[test]
-fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again() {
+fn exceeding_the_interruption_limit_fails_the_job_until_retried() {
     let mut rig = Rig::at_level(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
     assert_eq!(rig.submit(job_with_interruption_limit(1, Some(1))), SubmitOutcome::Created);
@@ -76,7 +76,7 @@ fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again()
 
 /// The worker no longer holds the job when the job ends.
 #[test]
-fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
+fn worker_deregistration_fails_jobs_that_allow_no_interruption() {
     let mut rig = Rig::at_level(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
     for number in [1, 2] {
@@ -94,14 +94,14 @@ fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
 
 #[test]
 #[should_panic(expected = "the level falls")]
-fn level_never_falls() {
+fn level_never_decreases() {
     let mut rig = Rig::at_level(Level::NEWEST);
     rig.raise_level(Level::FIRST);
 }
 
 /// U6: an image is written in the format of its level, and every known format is readable.
 #[test]
-fn image_has_the_form_of_its_level() {
+fn image_version_follows_the_level() {
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
     rig.submit(command(1));
@@ -120,7 +120,7 @@ fn image_has_the_form_of_its_level() {
 
 /// U7: the error says that a newer version wrote the image.
 #[test]
-fn image_of_a_newer_program_is_refused_as_such() {
+fn image_from_a_newer_version_is_reported_as_newer() {
     let mut header = Machine::new().records().next().unwrap();
     header[3] += u8::try_from(Level::NEWEST.0).unwrap();
     let error = restore([header]).unwrap_err();
@@ -132,7 +132,7 @@ fn image_of_a_newer_program_is_refused_as_such() {
 
 /// U2, U7: an unknown option or command is rejected by name or number, never ignored.
 #[test]
-fn unknown_option_and_command_are_refused_by_name() {
+fn unknown_option_and_command_are_named_in_the_error() {
     let stamped = Stamped {
         now: Millis(1),
         command: Command::SubmitJob(vec![job_with_interruption_limit(1, Some(3))]),
@@ -153,7 +153,7 @@ fn unknown_option_and_command_are_refused_by_name() {
 
 /// U4: memory accounting must not depend on the compiler. These are the first release's values.
 #[test]
-fn weights_are_those_of_the_first_release() {
+fn memory_accounting_matches_the_first_release() {
     assert_eq!(Options::default().memory(), 168);
     assert_eq!(command(1).body.memory(), 5 + 2 * 56);
     let mut rig = Rig::new();
@@ -167,7 +167,7 @@ fn weights_are_those_of_the_first_release() {
 
 /// The jobs and crons of a cluster that was upgraded may rely on what they inherit from its nodes.
 #[test]
-fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
+fn clean_environment_depends_on_the_bootstrap_level() {
     for (founded, is_clean) in
         [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
     {

@@ -162,7 +162,7 @@ fn replay(seed: u64) -> u128 {
 }
 
 #[test]
-fn logs_of_the_first_release_come_to_the_same_states() {
+fn first_release_logs_replay_to_the_same_digests() {
     let digests: Vec<u128> = (0..DIGESTS.len() as u64).map(replay).collect();
     assert_eq!(digests, DIGESTS, "{digests:#x?}");
 }

@@ -181,7 +181,7 @@ fn many_dependents_resolve_over_several_entries() {
 }
 
 #[test]
-fn job_that_comes_back_is_waited_for_by_those_that_came_later_only() {
+fn retried_prerequisite_blocks_only_later_dependents() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
     rig.apply(Command::SubmitJob((2..602).map(|number| dependent(number, &[1])).collect()));
@@ -197,7 +197,7 @@ fn job_that_comes_back_is_waited_for_by_those_that_came_later_only() {
 }
 
 #[test]
-fn long_chain_falls_over_several_entries() {
+fn failure_cascades_through_a_long_chain_over_several_entries() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
     rig.submit_all((2..602).map(|number| dependent(number, &[number - 1])));
@@ -211,7 +211,7 @@ fn long_chain_falls_over_several_entries() {
 }
 
 #[test]
-fn waiting_job_can_expire_be_cancelled_delayed_and_unique() {
+fn dependencies_combine_with_ttl_cancel_delay_and_unique_keys() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
     let with = |number, options| command_with(number, Options { after: ids(&[1]), ..options });
@@ -236,7 +236,7 @@ fn waiting_job_can_expire_be_cancelled_delayed_and_unique() {
 }
 
 #[test]
-fn delay_that_is_over_first_leaves_the_job_waiting() {
+fn elapsed_delay_still_waits_for_prerequisites() {
     let mut rig = rig();
     rig.submit_all([command(1)]);
     let options = Options { after: ids(&[1]), delay_ms: Some(100), ..Options::default() };
@@ -251,7 +251,7 @@ fn delay_that_is_over_first_leaves_the_job_waiting() {
 }
 
 #[test]
-fn retried_job_runs_though_others_failed_and_waits_for_those_that_have_not_ended() {
+fn retried_job_ignores_failed_prerequisites_but_waits_for_unfinished_ones() {
     let mut rig = rig();
     rig.submit_all([command(1), command(2), dependent(3, &[1, 2])]);
     rig.run(1, false);
@@ -272,7 +272,7 @@ fn retried_job_runs_though_others_failed_and_waits_for_those_that_have_not_ended
 }
 
 #[test]
-fn callback_runs_once_its_batch_is_closed_and_all_have_ended() {
+fn callback_runs_when_its_closed_batch_has_finished() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
     assert_eq!(rig.scheduled_jobs(), [id(2), id(3)]);
@@ -345,7 +345,7 @@ fn callback_applies_its_failure_policy() {
 }
 
 #[test]
-fn callback_and_member_that_are_tried_again_together_keep_their_order() {
+fn callback_retried_with_its_member_runs_after_it() {
     for ids in [[1, 2], [2, 1]] {
         let mut rig = rig();
         let options =
@@ -365,7 +365,7 @@ fn callback_and_member_that_are_tried_again_together_keep_their_order() {
 }
 
 #[test]
-fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due() {
+fn failed_chain_emits_no_due_change_and_retries_in_order() {
     let mut rig = rig();
     rig.submit_all([command(1), dependent(2, &[1]), dependent(3, &[2])]);
     rig.run(1, false);
@@ -381,7 +381,7 @@ fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due()
 }
 
 #[test]
-fn member_that_is_tried_again_is_waited_for_again() {
+fn callback_waits_for_a_retried_member() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
     close(&mut rig, 1);
@@ -396,7 +396,7 @@ fn member_that_is_tried_again_is_waited_for_again() {
 }
 
 #[test]
-fn cancelled_callback_takes_in_no_more_and_waits_on_when_it_is_tried_again() {
+fn cancelled_callback_rejects_new_members_and_waits_again_after_a_retry() {
     let mut rig = rig();
     rig.submit_all([callback(1), member(2, 1), dependent(9, &[1])]);
     cancel(&mut rig, 1);
@@ -412,7 +412,7 @@ fn cancelled_callback_takes_in_no_more_and_waits_on_when_it_is_tried_again() {
 }
 
 #[test]
-fn batches_nest_and_a_job_may_be_after_a_callback() {
+fn batches_nest_and_a_callback_can_be_a_prerequisite() {
     let mut rig = rig();
     let inner = command_with(2, Options { hold: true, batch: Some(id(1)), ..Options::default() });
     rig.submit_all([callback(1), inner, member(3, 2), dependent(4, &[1])]);
@@ -425,7 +425,7 @@ fn batches_nest_and_a_job_may_be_after_a_callback() {
 }
 
 #[test]
-fn member_that_would_wait_for_its_own_callback_is_refused() {
+fn member_that_depends_on_its_own_callback_is_rejected() {
     let mut rig = rig();
     rig.submit_all([callback(1), dependent(2, &[1]), dependent(3, &[2])]);
     for other in [1, 2, 3] {
@@ -451,7 +451,7 @@ fn member_that_would_wait_for_its_own_callback_is_refused() {
 }
 
 #[test]
-fn retry_that_would_close_a_cycle_is_refused() {
+fn retry_that_would_create_a_cycle_is_rejected() {
     let mut rig = rig();
     // Job 3 is in batch 1 and waits for callback 2. Once cancelled, it blocks nothing.
     rig.submit_all([callback(1), callback(2), member_after(3, 1, &[2])]);
@@ -482,7 +482,7 @@ fn search_for_a_cycle_is_bounded() {
 }
 
 #[test]
-fn later_callback_of_the_same_id_does_not_count_the_former_ones_jobs() {
+fn reused_callback_id_ignores_earlier_members() {
     let mut rig = Rig::with_limits(Limits { id_kept_ms: 10, ..Default::default() });
     rig.register_commands("w", 8);
     rig.submit_all([callback(1), member(2, 1)]);
@@ -530,7 +530,7 @@ fn dependency_memory_is_counted_and_released() {
 }
 
 #[test]
-fn end_of_a_forgotten_job_decides_from_level_6_on() {
+fn purged_prerequisite_keeps_its_outcome_from_level_6() {
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
     rig.submit_commands(1..=4);

@@ -53,7 +53,7 @@ fn each_option_of_an_array_requires_level_9() {
 }
 
 #[test]
-fn an_array_needs_no_worker_and_is_not_a_job_of_its_task() {
+fn array_parent_needs_no_worker_and_has_no_task() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let meta = [("task", "sweep")].into_iter().collect();
@@ -92,7 +92,7 @@ fn stored_elements(rig: &Rig, size: u32) -> usize {
 }
 
 #[test]
-fn elements_are_kept_until_the_reader_of_their_array_has_completed() {
+fn elements_are_kept_until_the_dependent_of_their_array_completes() {
     for is_in_batch in [false, true] {
         for (level, kept) in [(Level::PLACEMENT, 0), (Level::ELEMENTS, 5)] {
             let rig = &mut merged_array(level, 5, is_in_batch);
@@ -111,7 +111,7 @@ fn elements_are_kept_until_the_reader_of_their_array_has_completed() {
 }
 
 #[test]
-fn elements_pass_to_the_reader_of_their_array_over_several_entries() {
+fn element_retention_moves_to_the_dependent_over_several_entries() {
     let rig = &mut merged_array(Level::ELEMENTS, 400, false).unchecked();
     (0..400).for_each(|position| run(rig, position, true));
     let is_passed_on = |rig: &Rig, position| {
@@ -124,7 +124,7 @@ fn elements_pass_to_the_reader_of_their_array_over_several_entries() {
 }
 
 #[test]
-fn only_a_reader_of_an_array_reads_its_elements() {
+fn only_the_array_and_its_direct_dependents_can_read_elements() {
     for is_in_batch in [false, true] {
         let rig = &mut merged_array(Level::ELEMENTS, 1, is_in_batch);
         let after = JobIds::new([id(MERGE)]);
@@ -136,7 +136,7 @@ fn only_a_reader_of_an_array_reads_its_elements() {
 }
 
 #[test]
-fn a_failed_element_is_the_cause_of_the_failed_dependents_of_its_array() {
+fn failed_element_is_the_cause_of_failed_dependents() {
     let rig = &mut merged_array(Level::ELEMENTS, 2, false);
     run(rig, 0, true);
     run(rig, 1, false);
@@ -218,7 +218,7 @@ fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
 }
 
 #[test]
-fn later_work_waits_until_a_cancelled_array_has_stopped() {
+fn dependents_wait_until_a_cancelled_array_has_stopped() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(4);
     let held = Options { hold: true, ..Options::default() };
     let after_failed = Some(AfterFailed::Run);

@@ -110,7 +110,7 @@ fn whole_batch_must_fit() {
 
 /// Some jobs may already exist, because of other submits or purged ids. On success, all exist.
 #[test]
-fn partly_known_batch_is_completed() {
+fn partly_submitted_batch_creates_the_remaining_jobs() {
     let mut rig = Rig::new();
     rig.submit(unique(2, "k"));
     let jobs = vec![command(1), unique(2, "k"), command(3)];

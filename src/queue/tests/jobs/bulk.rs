@@ -66,7 +66,7 @@ fn finish(rig: &mut Rig) {
 }
 
 #[test]
-fn result_equals_that_of_one_entry() {
+fn stepwise_operation_equals_a_single_entry() {
     crate::seeded_bugs::plant_for_test();
     for seed in 0..sample_or_full(1, 3) {
         let mut rng = seed << 32;
@@ -115,7 +115,7 @@ fn result_equals_that_of_one_entry() {
 }
 
 #[test]
-fn only_other_queues_start_jobs_meanwhile() {
+fn only_other_queues_start_jobs_during_an_operation() {
     let (mut rig, ids) = with_jobs(1000, |_| Options::default());
     rig.apply(Command::SubmitJob(vec![job(1000, "other", Options::default())]));
     rig.register_commands("w", 8);
@@ -148,7 +148,7 @@ fn repeated_commands_change_nothing() {
 }
 
 #[test]
-fn incomplete_list_never_runs() {
+fn incompletely_staged_operation_never_runs() {
     let (mut rig, ids) = with_jobs(4, |_| Options::default());
     rig.apply(stage(0, Action::Cancel, 0, &ids[..2]));
     for wrong in

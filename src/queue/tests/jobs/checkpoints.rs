@@ -75,7 +75,7 @@ fn a_step_keeps_its_first_value() {
 }
 
 #[test]
-fn only_the_running_attempt_writes() {
+fn only_the_running_attempt_writes_checkpoints() {
     let rig = &mut rig_with_running_job(1);
     let old = [step(rig, "a", "1"), cursor(rig, 1, "1"), claim(rig, "a", 1)];
     fail(rig);
@@ -98,7 +98,7 @@ fn a_late_save_does_not_rewind_a_cursor() {
 }
 
 #[test]
-fn a_name_is_used_once_in_each_attempt() {
+fn step_name_can_be_claimed_once_per_attempt() {
     let rig = &mut rig_with_running_job(1);
     let save = |call| CheckpointWrite { call, ..step(rig, "a", "value") };
     let writes = [claim(rig, "a", 1), claim(rig, "a", 2), save(2), save(1), claim(rig, "a", 3)];
@@ -110,7 +110,7 @@ fn a_name_is_used_once_in_each_attempt() {
 }
 
 #[test]
-fn only_progress_restores_the_attempts_that_lost_workers_use() {
+fn checkpoint_progress_refunds_attempts_lost_with_workers() {
     let rig = &mut rig_with_running_job(0);
     let mut incarnations = 2..;
     let mut lose_after = |rig: &mut Rig, save: CheckpointWrite| {
@@ -144,7 +144,7 @@ fn only_a_successful_restart_discards_checkpoints() {
 }
 
 #[test]
-fn limits_hold_at_their_values() {
+fn limits_are_exact() {
     let rig = &mut rig_with_running_job(0);
     let names =
         ["x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1), "".into(), "a\n".into()];
@@ -165,7 +165,7 @@ fn limits_hold_at_their_values() {
 }
 
 #[test]
-fn a_full_queue_has_some_room_for_checkpoints() {
+fn full_queue_has_limited_headroom_for_checkpoints() {
     let rig = &mut rig_with_running_job(0);
     write(rig, [step(rig, "filler", vec![0; 40_000])]);
     let resident_bytes_max = rig.machine.resident_bytes();

@@ -42,7 +42,7 @@ fn submit_preserves_command_arguments() {
 }
 
 #[test]
-fn submit_same_id_same_content_is_known_and_changes_nothing() {
+fn identical_resubmit_is_idempotent() {
     let mut rig = Rig::new();
     rig.submit(command(1));
     rig.register_commands("w", 1);
@@ -53,7 +53,7 @@ fn submit_same_id_same_content_is_known_and_changes_nothing() {
 }
 
 #[test]
-fn submit_same_id_other_content_already_exists() {
+fn resubmit_with_different_content_is_rejected() {
     let mut rig = Rig::new();
     rig.submit(payload(1, "mail", b"hello"));
     assert_eq!(rig.submit(payload(1, "mail", b"hallo")), SubmitOutcome::AlreadyExists);
@@ -66,7 +66,7 @@ fn submit_same_id_other_content_already_exists() {
 }
 
 #[test]
-fn submit_faulty_body_is_invalid_and_says_why() {
+fn invalid_body_is_rejected_with_a_reason() {
     let mut rig = Rig::new();
     let submit = |rig: &mut Rig, body| {
         rig.submit(NewJob { id: id(1), queue: queue("q"), body, options: None })
@@ -85,7 +85,7 @@ fn submit_faulty_body_is_invalid_and_says_why() {
 }
 
 #[test]
-fn submit_above_resident_limit_is_exhausted_and_known_ids_still_are() {
+fn full_machine_rejects_new_jobs_but_accepts_resubmits() {
     let resident_bytes_max = weight(&payload(1, "q", b"12345")) * 2;
     let limits = Limits { resident_bytes_max, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
@@ -98,7 +98,7 @@ fn submit_above_resident_limit_is_exhausted_and_known_ids_still_are() {
 }
 
 #[test]
-fn submit_many_decides_each_for_itself_in_order() {
+fn batched_submits_have_independent_outcomes() {
     let mut rig = Rig::new();
     let jobs = vec![
         payload(1, "q", b"a"),
@@ -119,7 +119,7 @@ fn submit_many_decides_each_for_itself_in_order() {
 }
 
 #[test]
-fn assign_pending_job_runs_under_the_entrys_token() {
+fn assignment_starts_the_job_with_a_fence_from_its_entry() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
     rig.register_commands("w", 4);
@@ -147,7 +147,7 @@ fn assign_pending_job_runs_under_the_entrys_token() {
 }
 
 #[test]
-fn assign_that_no_longer_fits_is_skipped() {
+fn stale_or_invalid_assignment_is_skipped() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=6);
     rig.submit(payload(7, "mail", b"x"));
@@ -177,7 +177,7 @@ fn assign_that_no_longer_fits_is_skipped() {
 }
 
 #[test]
-fn assign_beyond_the_last_token_of_an_entry_is_skipped() {
+fn assignment_beyond_the_last_fence_of_an_entry_is_skipped() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 4);
@@ -191,7 +191,7 @@ fn assign_beyond_the_last_token_of_an_entry_is_skipped() {
 }
 
 #[test]
-fn report_under_the_current_token_ends_the_job_and_frees_the_slot() {
+fn report_with_the_current_fence_finishes_the_job_and_frees_the_slot() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 1);
@@ -209,7 +209,7 @@ fn report_under_the_current_token_ends_the_job_and_frees_the_slot() {
 }
 
 #[test]
-fn report_repeated_is_applied_once() {
+fn repeated_report_is_applied_once() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register_commands("w", 1);
@@ -245,7 +245,7 @@ fn stale_report_names_the_current_holder() {
 }
 
 #[test]
-fn report_about_an_unassigned_or_unknown_job_is_refused() {
+fn report_for_an_unassigned_or_unknown_job_is_rejected() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     let stale = UpdateOutcome::StaleFence { status: Status::Pending, fence: None, worker: None };
@@ -254,7 +254,7 @@ fn report_about_an_unassigned_or_unknown_job_is_refused() {
 }
 
 #[test]
-fn report_of_a_job_that_failed_by_loss_is_stale_under_its_last_token() {
+fn report_is_stale_after_worker_loss_failed_the_job() {
     let mut rig = Rig::with_limits(Limits { attempts_max: 1, ..Limits::default() });
     rig.submit_commands([1]);
     rig.register_commands("w", 1);
@@ -269,7 +269,7 @@ fn report_of_a_job_that_failed_by_loss_is_stale_under_its_last_token() {
 }
 
 #[test]
-fn report_with_long_output_and_error_is_cut() {
+fn long_output_and_error_are_truncated() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register_commands("w", 1);
@@ -292,7 +292,7 @@ fn report_with_long_output_and_error_is_cut() {
 }
 
 #[test]
-fn report_batch_decides_each_for_itself_in_order() {
+fn batched_reports_have_independent_outcomes() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 2);
@@ -307,7 +307,7 @@ fn report_batch_decides_each_for_itself_in_order() {
 }
 
 #[test]
-fn cancel_pending_or_running_job_ends_it_now() {
+fn cancel_finishes_a_pending_or_running_job_immediately() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 1);
@@ -356,12 +356,12 @@ fn clock_never_goes_back() {
 
 #[test]
 #[should_panic(expected = "in order")]
-fn apply_with_a_gap_is_refused() {
+fn apply_panics_on_an_index_gap() {
     Rig::new().machine.apply_noop(Index(2));
 }
 
 #[test]
-fn noops_move_the_index_and_take_digests() {
+fn noops_advance_the_index_and_record_digests() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     while rig.machine.applied_index() < Index(64 * 70) {
@@ -377,7 +377,7 @@ fn noops_move_the_index_and_take_digests() {
 }
 
 #[test]
-fn image_taken_before_never_changes() {
+fn cloned_image_ignores_later_changes() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=100);
     rig.register_commands("w", 50);
@@ -393,7 +393,7 @@ fn image_taken_before_never_changes() {
 }
 
 #[test]
-fn assignments_within_bytes_always_have_the_first() {
+fn assignment_byte_limit_always_admits_the_first_job() {
     let mut rig = Rig::new();
     for number in 1..=3 {
         rig.submit(payload(number, "q", b"0123456789"));
@@ -416,7 +416,7 @@ fn is_known_is_false_for_unknown_jobs() {
 }
 
 #[test]
-fn machine_crosses_threads() {
+fn machine_is_send_and_sync() {
     fn crosses<T: Send + Sync + 'static>() {}
     crosses::<Machine>();
 }

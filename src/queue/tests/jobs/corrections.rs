@@ -44,7 +44,7 @@ fn the_scheduler_follows_an_update() {
 }
 
 #[test]
-fn each_status_accepts_one_kind_of_update() {
+fn update_and_corrected_retry_depend_on_job_status() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit_commands([1]);
     let accepts = |rig: &mut Rig| [false, true].map(|it| update(rig, 1, priority(7), it));
@@ -70,7 +70,7 @@ fn needs_are_merged_up_to_their_limit() {
 }
 
 #[test]
-fn an_update_cannot_exceed_the_headroom() {
+fn update_cannot_exceed_the_memory_limit() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
     rig.submit_commands([1]);
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 1, ..Limits::default() }));
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn the_original_submit_still_identifies_a_job(
+    fn original_submit_stays_idempotent_after_updates(
         first in correction(),
         is_grouped: bool,
         updates in prop::collection::vec(correction(), 1..5),

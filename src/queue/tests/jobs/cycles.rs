@@ -125,7 +125,7 @@ fn dependent_count(rng: &mut Rng, seed: u64) -> u64 {
 }
 
 #[test]
-fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
+fn batched_submits_get_the_same_cycle_checks_as_single_ones() {
     let mut seen = [0; 3];
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
@@ -176,7 +176,7 @@ fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
 }
 
 #[test]
-fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
+fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
     let mut seen = [0; 3];
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
@@ -275,7 +275,7 @@ fn first_member_of_each_batch_gets_the_same_search_budget() {
 }
 
 #[test]
-fn batches_for_whose_ends_thousands_wait_are_joined_a_few_at_a_time() {
+fn cycle_search_cost_limits_the_batches_joined_per_entry() {
     let most = (ENTRY_LOOKS_MAX / CYCLE_JOBS_MAX) as u64;
     let batches = |count| (0..count).map(id).collect::<Vec<JobId>>();
     let opened = (0..most + 8)

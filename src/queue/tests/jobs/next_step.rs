@@ -31,7 +31,7 @@ fn final_report_and_final_exit_code_skip_the_retries() {
 }
 
 #[test]
-fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
+fn retry_after_is_exact_bounded_and_uses_no_attempt() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &[""]);
     rig.submit(member_with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));

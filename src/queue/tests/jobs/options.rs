@@ -12,7 +12,7 @@ use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, Millis};
 
 #[test]
-fn higher_priority_first_and_commit_order_within_one() {
+fn jobs_start_by_priority_then_commit_order() {
     let mut rig = Rig::new().with_worker(9);
     let of = |priority| Options { priority, ..Options::default() };
     for (number, priority) in [(1, 5), (2, 0), (3, 9), (4, 5), (5, 9)] {
@@ -38,7 +38,7 @@ fn only_effective_options_affect_job_identity() {
 }
 
 #[test]
-fn delayed_job_waits_for_its_time_and_then_in_its_old_place() {
+fn delayed_job_keeps_its_queue_position() {
     let mut rig = Rig::new().with_worker(9);
     rig.submit(command_with(1, Options { delay_ms: Some(500), ..Options::default() }));
     rig.submit(command_with(
@@ -61,7 +61,7 @@ fn delayed_job_waits_for_its_time_and_then_in_its_old_place() {
 }
 
 #[test]
-fn job_that_was_not_begun_within_its_ttl_fails_and_one_that_was_goes_on() {
+fn ttl_fails_only_jobs_that_have_not_started() {
     let mut rig = Rig::new().with_worker(9);
     let ttl = Options { ttl_ms: Some(1_000), ..Options::default() };
     rig.submit(command_with(1, ttl.clone()));
@@ -82,7 +82,7 @@ fn job_that_was_not_begun_within_its_ttl_fails_and_one_that_was_goes_on() {
 }
 
 #[test]
-fn ttl_counts_from_the_time_to_start_at() {
+fn ttl_counts_from_the_scheduled_start() {
     let mut rig = Rig::new().with_worker(9);
     rig.submit(command_with(
         1,
@@ -95,7 +95,7 @@ fn ttl_counts_from_the_time_to_start_at() {
 }
 
 #[test]
-fn failed_attempts_are_followed_by_pauses_that_double_until_none_is_left() {
+fn retries_back_off_exponentially_until_exhausted() {
     let mut rig = Rig::new().with_worker(1);
     let options = Options { retries: 2, backoff_ms: 1_000, ..Options::default() };
     rig.submit(command_with(1, options));
@@ -126,7 +126,7 @@ fn failed_attempts_are_followed_by_pauses_that_double_until_none_is_left() {
 }
 
 #[test]
-fn lost_workers_cost_attempts_and_a_job_has_as_many_as_it_asks_for() {
+fn worker_loss_uses_attempts_up_to_the_job_limit() {
     let limits = Limits { attempts_max: 2, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
     rig.submit(command_with(1, Options { retries: 2, ..Options::default() }));
@@ -144,7 +144,7 @@ fn lost_workers_cost_attempts_and_a_job_has_as_many_as_it_asks_for() {
 }
 
 #[test]
-fn tags_send_a_job_to_a_worker_that_has_them_all() {
+fn tagged_job_needs_a_worker_with_all_its_tags() {
     let mut rig = Rig::new().with_worker(4);
     rig.submit(command_with(1, Options { tags: tags(&["gpu", "zone=a"]), ..Options::default() }));
     rig.submit(command_with(2, Options { tags: tags(&["gpu"]), ..Options::default() }));
@@ -159,7 +159,7 @@ fn tags_send_a_job_to_a_worker_that_has_them_all() {
 }
 
 #[test]
-fn dead_job_is_tried_again_as_if_it_were_new() {
+fn manual_retry_resets_the_retry_budget() {
     let mut rig = Rig::new().with_worker(1);
     let options = Options { retries: 1, backoff_ms: 0, ..Options::default() };
     rig.submit(command_with(1, options));
@@ -189,7 +189,7 @@ fn dead_job_is_tried_again_as_if_it_were_new() {
 }
 
 #[test]
-fn cancelled_job_can_be_tried_again_and_one_that_never_began_says_so() {
+fn job_cancelled_while_pending_can_be_retried() {
     let mut rig = Rig::new().with_worker(1);
     rig.submit_commands([1]);
     rig.cancel(1);
@@ -200,7 +200,7 @@ fn cancelled_job_can_be_tried_again_and_one_that_never_began_says_so() {
 }
 
 #[test]
-fn attempt_that_was_cancelled_before_it_began_is_not_that_of_the_worker_before() {
+fn cancelled_pending_attempt_does_not_inherit_the_previous_fence() {
     let mut rig = Rig::new().with_worker(1);
     rig.submit(command_with(1, Options { retries: 1, ..Options::default() }));
     let fence = rig.assign_one(1, "w", 1);
@@ -226,7 +226,7 @@ fn past_attempts_are_bounded_and_the_newest_are_kept() {
 }
 
 #[test]
-fn purge_forgets_what_has_ended_and_keeps_its_id() {
+fn purge_removes_only_finished_jobs_and_remembers_their_ids() {
     let mut rig = Rig::new().with_worker(1);
     rig.submit_commands(1..=2);
     rig.cancel(1);
@@ -242,7 +242,7 @@ fn purge_forgets_what_has_ended_and_keeps_its_id() {
 }
 
 #[test]
-fn failed_jobs_outlive_the_others_and_what_a_limit_drops_is_counted() {
+fn failed_jobs_have_their_own_retention_and_drops_are_counted() {
     let limits = Limits {
         finished_count_max: 0,
         finished_age_ms_max: 0,
@@ -263,7 +263,7 @@ fn failed_jobs_outlive_the_others_and_what_a_limit_drops_is_counted() {
 }
 
 #[test]
-fn many_jobs_due_at_once_take_several_entries() {
+fn many_due_jobs_are_released_over_several_entries() {
     let mut rig = Rig::new();
     let delayed =
         |number| command_with(number, Options { delay_ms: Some(10), ..Options::default() });

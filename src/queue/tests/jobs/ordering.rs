@@ -102,7 +102,7 @@ fn job_retried_before_all_dependents_are_notified_keeps_waiting() {
 }
 
 #[test]
-fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() {
+fn retry_that_would_create_a_cycle_through_a_batch_is_rejected_in_either_order() {
     for (first, second) in [(2, 3), (3, 2)] {
         let callback = command_with(1, Options { hold: true, ..Options::default() });
         let mut rig = rig([callback, command_with(2, options_after(1, AfterFailed::Fail))]);
@@ -134,7 +134,7 @@ fn bulk_retry_rejects_every_small_cycle() {
 }
 
 #[test]
-fn dependents_fail_with_a_job_that_is_retried_after_its_prerequisite_was_purged() {
+fn retrying_a_chain_with_a_purged_prerequisite_fails_it_again() {
     let chain =
         (2..=4).map(|number| command_with(number, options_after(number - 1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(chain));
@@ -160,7 +160,7 @@ fn ignoring_prerequisites_also_skips_the_start_time() {
 }
 
 #[test]
-fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
+fn purged_failed_prerequisite_keeps_failing_its_dependent() {
     let mut rig = rig([command(1)]);
     rig.run(1, false);
     rig.submit(command_with(2, options_after(1, AfterFailed::Fail)));
@@ -177,7 +177,7 @@ fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
 }
 
 #[test]
-fn retried_job_with_a_purged_prerequisite_leaves_its_key_to_the_next_job() {
+fn retry_failed_by_a_purged_prerequisite_frees_its_unique_key() {
     let mut rig = rig([command(1)]);
     rig.run(1, false);
     rig.submit(command_with(
@@ -218,7 +218,7 @@ fn ignoring_prerequisites_releases_only_a_job_that_was_retried() {
 }
 
 #[test]
-fn released_job_waits_again_when_its_prerequisite_is_retried() {
+fn ready_job_waits_again_when_its_prerequisite_is_retried() {
     let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Run))]);
     rig.run(1, false);
     retry(&mut rig, 1);
@@ -274,7 +274,7 @@ fn retried_callback_fails_when_a_member_fails_again_or_is_purged() {
 }
 
 #[test]
-fn released_callback_waits_again_when_a_member_is_retried() {
+fn ready_callback_waits_again_when_a_member_is_retried() {
     let mut rig = batch(AfterFailed::Run);
     rig.run(2, false);
     rig.run(3, true);
@@ -285,7 +285,7 @@ fn released_callback_waits_again_when_a_member_is_retried() {
 }
 
 #[test]
-fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
+fn cancelled_attempt_keeps_its_slot_and_key_and_blocks_dependents_until_stopped() {
     for how in ["report", "release", "lost", "expired"] {
         let other = |job| NewJob { queue: queue("other"), ..job };
         let dependent = |number| other(command_with(number, options_after(1, AfterFailed::Run)));
@@ -319,7 +319,7 @@ fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
 }
 
 #[test]
-fn cancelled_attempt_holds_its_own_retry_and_its_callback() {
+fn cancelled_attempt_blocks_its_retry_and_its_callback() {
     for is_retried in [false, true] {
         let mut rig = batch(AfterFailed::Run);
         rig.run(3, true);
@@ -377,7 +377,7 @@ fn retry_waits_until_the_expired_attempt_has_stopped() {
 }
 
 #[test]
-fn expired_attempt_holds_key_and_dependents_even_after_a_purge() {
+fn expired_attempt_keeps_its_key_and_blocks_dependents_after_a_purge() {
     let mut rig = rig([
         command_with(1, Options { timeout_ms: Some(1000), ..unique_options() }),
         command_with(2, options_after(1, AfterFailed::Run)),
@@ -400,7 +400,7 @@ fn expired_attempt_holds_key_and_dependents_even_after_a_purge() {
 }
 
 #[test]
-fn setting_a_rate_counts_from_the_last_start() {
+fn new_rate_limit_counts_from_the_last_start() {
     let rate = |count| {
         let rate = Some(Rate { count, per_ms: 60_000 });
         Command::ChangeQueue(QueueName::default(), QueueChange::Rate(rate))
@@ -418,7 +418,7 @@ fn setting_a_rate_counts_from_the_last_start() {
 }
 
 #[test]
-fn held_key_never_drops_a_prerequisite_or_a_batch() {
+fn deduplication_is_rejected_if_it_would_drop_a_prerequisite_or_batch() {
     let tied = |other| Options {
         unique: unique_options().unique,
         ..options_after(other, AfterFailed::Fail)
@@ -436,7 +436,7 @@ fn held_key_never_drops_a_prerequisite_or_a_batch() {
 }
 
 #[test]
-fn draining_worker_is_named_until_it_takes_jobs_again() {
+fn why_reports_a_draining_worker_until_it_resumes() {
     let mut rig = rig([command(1)]);
     for (is_draining, reason) in [(true, "workers_stopping"), (false, "next")] {
         rig.apply(Command::MarkDraining(vec![(worker("w"), Incarnation(1), is_draining)]));

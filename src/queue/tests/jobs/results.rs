@@ -104,7 +104,7 @@ fn metadata_is_in_the_digest_but_not_in_the_identity() {
 }
 
 #[test]
-fn order_of_prerequisites_is_kept_only_at_the_level_that_has_it() {
+fn prerequisite_order_is_ignored_below_its_level() {
     let (mut old, mut sorted) = (Rig::new(), Rig::new());
     for (rig, order) in [(&mut old, [2, 1]), (&mut sorted, [1, 2])] {
         rig.submit_commands([1, 2]);
@@ -155,7 +155,7 @@ fn failed_output_is_readable_until_the_next_attempt_within_a_budget() {
 }
 
 #[test]
-fn restoring_the_output_of_a_ready_job_keeps_its_turn() {
+fn ready_job_with_stored_output_survives_a_restore() {
     let mut rig = rig(Limits::default());
     submit(&mut rig, 1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
     run(&mut rig, 1, false, "first");
@@ -165,7 +165,7 @@ fn restoring_the_output_of_a_ready_job_keeps_its_turn() {
 }
 
 #[test]
-fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
+fn inputs_are_ordered_and_retained_until_their_dependent_finishes() {
     let by_rule = Some(Retain { count: Some(0), ..Retain::default() });
     for (finished_count_max, rule) in [(0, None), (1000, by_rule)] {
         let mut rig = rig(Limits { finished_count_max, ..Limits::default() });
@@ -296,7 +296,7 @@ fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
 }
 
 #[test]
-fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
+fn inputs_of_failed_jobs_are_evicted_first_when_the_budget_is_short() {
     // The budget has room for six of these results.
     let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
     let mut rig = rig(limits);

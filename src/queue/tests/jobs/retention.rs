@@ -25,7 +25,7 @@ fn retained_jobs(rig: &Rig, numbers: std::ops::RangeInclusive<u64>) -> Vec<u64> 
 }
 
 #[test]
-fn finished_beyond_count_are_forgotten_oldest_ending_first() {
+fn count_limit_evicts_the_earliest_finished_jobs() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
     rig.submit_commands(1..=4);
     for number in [3, 1, 4, 2] {
@@ -36,7 +36,7 @@ fn finished_beyond_count_are_forgotten_oldest_ending_first() {
 }
 
 #[test]
-fn finished_beyond_bytes_are_forgotten_whatever_the_count() {
+fn byte_limit_evicts_finished_jobs() {
     let actual = ENDING_BYTES + "cancelled while it waited".len() as u64;
     let limits =
         Limits { finished_bytes_max: 2 * (weight(&payload(1, "q", b"1234")) + actual), ..limits() };
@@ -50,7 +50,7 @@ fn finished_beyond_bytes_are_forgotten_whatever_the_count() {
 }
 
 #[test]
-fn finished_take_at_most_half_of_all_room() {
+fn finished_jobs_use_at_most_half_of_the_memory_limit() {
     let limits = Limits { resident_bytes_max: 4_000, id_kept_ms: 0, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
     for number in 1..=40 {
@@ -61,7 +61,7 @@ fn finished_take_at_most_half_of_all_room() {
 }
 
 #[test]
-fn finished_beyond_age_are_forgotten_with_the_next_entry() {
+fn age_limit_evicts_finished_jobs_at_the_next_entry() {
     let mut rig = Rig::with_limits(limits());
     finish(&mut rig, 1, b"");
     rig.now += 10_000;
@@ -73,7 +73,7 @@ fn finished_beyond_age_are_forgotten_with_the_next_entry() {
 }
 
 #[test]
-fn forgotten_id_is_known_until_it_expires() {
+fn evicted_id_is_remembered_until_it_expires() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
     finish(&mut rig, 1, b"a");
     assert!(rig.machine.job(id(1)).is_none() && rig.machine.is_known(id(1)));
@@ -91,7 +91,7 @@ fn forgotten_id_is_known_until_it_expires() {
 }
 
 #[test]
-fn forgotten_ids_weigh_until_they_expire() {
+fn evicted_ids_count_towards_memory_until_they_expire() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
     assert_eq!(rig.machine.counts().resident_bytes, 0);
     finish(&mut rig, 1, b"a");
@@ -102,7 +102,7 @@ fn forgotten_ids_weigh_until_they_expire() {
 }
 
 #[test]
-fn lowered_limit_takes_effect_over_the_entries_that_follow() {
+fn lowered_limit_takes_effect_over_several_entries() {
     let mut rig = Rig::with_limits(limits());
     rig.submit_commands(1..=300);
     rig.apply(Command::CancelJob((1..=300).map(id).collect()));
@@ -116,7 +116,7 @@ fn lowered_limit_takes_effect_over_the_entries_that_follow() {
 }
 
 #[test]
-fn forgetting_keeps_up_with_large_entries() {
+fn eviction_keeps_up_with_large_entries() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 10, ..limits() });
     for round in 0..4u64 {
         let numbers = round * 500 + 1..=round * 500 + 500;
@@ -137,7 +137,7 @@ fn by_count(count: u64) -> Option<Retain> {
 }
 
 #[test]
-fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
+fn queue_count_rule_affects_only_its_queue() {
     let mut rig = Rig::new();
     for number in 1..=6 {
         assert_eq!(
@@ -165,7 +165,7 @@ fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
 }
 
 #[test]
-fn rule_by_age_takes_effect_when_its_time_comes_and_nothing_else_happens() {
+fn age_rule_schedules_a_wakeup_on_an_idle_machine() {
     let mut rig = Rig::new();
     let rule = Retain { age_ms: Some(5_000), ..Retain::default() };
     retain(&mut rig, "q", Some(rule));
@@ -185,7 +185,7 @@ fn rule_by_age_takes_effect_when_its_time_comes_and_nothing_else_happens() {
 }
 
 #[test]
-fn limits_of_the_cluster_hold_where_they_keep_less() {
+fn stricter_cluster_limit_overrides_a_queue_rule() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
     retain(&mut rig, "q", by_count(100));
     for number in 1..=5 {
@@ -250,7 +250,7 @@ fn apply_model(past: &mut Vec<FinishedJob>, rules: &[Option<Retain>; 2], now: u6
 }
 
 #[test]
-fn rules_keep_what_a_naive_model_keeps() {
+fn retention_matches_a_naive_model() {
     for seed in 0..sample_or_full(10, 60) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut rig = Rig::new();

@@ -82,7 +82,7 @@ fn steps_resume_while_the_inputs_are_unchanged() {
 }
 
 #[test]
-fn a_retry_is_rejected_even_if_the_input_was_purged() {
+fn retry_with_stale_steps_is_rejected_even_if_the_input_was_purged() {
     for is_purged in [false, true] {
         for rig in &mut with_step(Level::PLACEMENT, 0) {
             rig.finish(READER, false);
@@ -96,7 +96,7 @@ fn a_retry_is_rejected_even_if_the_input_was_purged() {
 }
 
 #[test]
-fn a_retry_together_with_the_input_is_rejected() {
+fn retry_together_with_its_input_is_rejected() {
     let ids = || vec![id(READER), id(INPUT)];
     for is_bulk in [false, true] {
         for rig in &mut with_step(Level::PLACEMENT, 0) {
@@ -117,7 +117,7 @@ fn a_retry_together_with_the_input_is_rejected() {
 }
 
 #[test]
-fn a_pending_job_fails_instead_of_starting() {
+fn pending_job_with_stale_steps_fails_instead_of_starting() {
     for rig in &mut with_step(Level::PLACEMENT, 1) {
         rig.finish(READER, false);
         repair_input(rig);
@@ -148,7 +148,7 @@ fn why_says_that_a_pending_job_will_fail() {
 }
 
 #[test]
-fn a_running_job_fails_instead_of_completing() {
+fn running_job_with_stale_steps_fails_instead_of_completing() {
     for rig in &mut with_step(Level::PLACEMENT, 1) {
         repair_input(rig);
         rig.finish(READER, true);
@@ -158,7 +158,7 @@ fn a_running_job_fails_instead_of_completing() {
 }
 
 #[test]
-fn without_steps_only_a_first_attempt_completes_and_is_marked() {
+fn stale_inputs_mark_a_first_attempt_without_steps_and_fail_a_later_one() {
     for is_batch in [false, true] {
         let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1);
         let second = &mut rig.clone();
@@ -182,7 +182,7 @@ fn without_steps_only_a_first_attempt_completes_and_is_marked() {
 }
 
 #[test]
-fn the_rule_starts_at_its_level_and_covers_older_steps() {
+fn stale_input_check_starts_at_its_level_and_covers_older_steps() {
     for rig in &mut with_step(Level::RESILIENCE, 0) {
         rig.finish(READER, false);
         let upgraded = &mut rig.clone();
@@ -201,7 +201,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn no_order_of_events_completes_with_an_old_step(
+    fn no_event_order_completes_a_job_with_a_stale_step(
         is_batch: bool,
         events in prop::collection::vec((0u8..12, prop::bool::weighted(0.6)), 0..50),
     ) {

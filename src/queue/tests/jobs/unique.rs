@@ -21,7 +21,7 @@ fn unique_for(number: u64, key: &str, ms: u64) -> NewJob {
 }
 
 #[test]
-fn key_is_held_until_the_job_ends_however_it_ends() {
+fn key_is_released_when_its_job_finishes_with_any_status() {
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
     assert_eq!(rig.submit(unique(1, "k")), SubmitOutcome::Created);
@@ -44,7 +44,7 @@ fn key_is_held_until_the_job_ends_however_it_ends() {
 }
 
 #[test]
-fn two_of_one_key_in_one_entry_are_one_job() {
+fn duplicate_keys_in_one_entry_create_one_job() {
     let mut rig = Rig::new();
     let jobs = vec![unique(1, "k"), unique(2, "k"), unique(3, "k")];
     let Outcome::Submitted(outcomes) = rig.apply(Command::SubmitJob(jobs)) else { panic!() };
@@ -54,7 +54,7 @@ fn two_of_one_key_in_one_entry_are_one_job() {
 }
 
 #[test]
-fn key_for_a_time_outlives_the_job_and_no_more_than_the_time() {
+fn timed_key_is_held_for_exactly_its_duration() {
     let mut rig = Rig::new();
     assert_eq!(rig.submit(unique_for(1, "k", 500)), SubmitOutcome::Created);
     rig.cancel(1);
@@ -72,7 +72,7 @@ fn key_for_a_time_outlives_the_job_and_no_more_than_the_time() {
 }
 
 #[test]
-fn job_from_the_dead_set_needs_its_key_again() {
+fn retry_must_reacquire_the_key() {
     let mut rig = Rig::new();
     rig.submit(unique(1, "k"));
     rig.cancel(1);
@@ -86,7 +86,7 @@ fn job_from_the_dead_set_needs_its_key_again() {
 }
 
 #[test]
-fn job_of_a_key_for_a_time_that_is_tried_again_takes_it_again() {
+fn retry_reacquires_a_timed_key() {
     let mut rig = Rig::new();
     rig.submit(unique_for(1, "k", 100));
     rig.cancel(1);
@@ -104,7 +104,7 @@ fn job_of_a_key_for_a_time_that_is_tried_again_takes_it_again() {
 }
 
 #[test]
-fn keys_count_in_the_bytes_and_are_given_back() {
+fn key_memory_is_counted_and_released() {
     let mut rig = Rig::new();
     let before = rig.machine.resident_bytes();
     rig.submit(unique_for(1, &"k".repeat(256), 50));
@@ -124,7 +124,7 @@ fn keys_count_in_the_bytes_and_are_given_back() {
 }
 
 #[test]
-fn image_in_which_two_jobs_have_one_key_is_refused() {
+fn restore_rejects_duplicate_unique_keys() {
     let mut rig = Rig::new();
     let plain = payload(1, QueueName::DEFAULT, b"x");
     rig.submit(NewJob { options: unique(1, "ka").options, ..plain.clone() });
@@ -149,7 +149,7 @@ fn replacing_job(number: u64) -> NewJob {
 }
 
 #[test]
-fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
+fn pending_job_can_be_replaced_but_a_running_one_cannot() {
     assert_eq!(Command::SubmitJob(vec![replacing_job(1)]).level(), Level::CORRECTIONS);
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
@@ -169,7 +169,7 @@ fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
 }
 
 #[test]
-fn replacement_that_is_refused_leaves_the_old_job() {
+fn rejected_replacement_keeps_the_old_job() {
     let mut rig = Rig::new();
     rig.submit(unique(1, "k"));
     let after = |job, other| with_options(job, |it| it.after = JobIds::new([id(other)]));
@@ -187,7 +187,7 @@ fn replacement_that_is_refused_leaves_the_old_job() {
 }
 
 #[test]
-fn key_held_for_a_time_is_taken_from_a_failed_job_and_not_from_a_completed_one() {
+fn timed_key_holder_can_be_replaced_if_failed_but_not_if_completed() {
     for (completed, outcome) in
         [(false, SubmitOutcome::Created), (true, SubmitOutcome::Untied(Untied::HolderEnded(id(1))))]
     {
@@ -202,7 +202,7 @@ fn key_held_for_a_time_is_taken_from_a_failed_job_and_not_from_a_completed_one()
 }
 
 #[test]
-fn expired_keys_need_an_entry_only_while_there_are_more_than_1024() {
+fn expired_keys_schedule_a_cleanup_only_above_1024() {
     let mut rig = Rig::new();
     let job = |number: u64| unique_for(number, &number.to_string(), 5_000);
     rig.apply(Command::SubmitJob((1..=1024).map(job).collect()));

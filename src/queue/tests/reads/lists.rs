@@ -22,7 +22,7 @@ fn unfiltered() -> Filter {
 }
 
 #[test]
-fn list_pages_follow_each_other_without_gap_or_repeat() {
+fn list_pages_have_no_gaps_or_duplicates() {
     let mut rig = Rig::new();
     rig.submit_commands([5, 3, 1, 4, 2]);
     let mut filter = Filter { limit: 2, ..Filter::default() };
@@ -36,7 +36,7 @@ fn list_pages_follow_each_other_without_gap_or_repeat() {
 }
 
 #[test]
-fn list_filters_hold_together() {
+fn list_filters_combine() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=40);
     rig.submit(payload(41, "mail", b"x"));
@@ -101,7 +101,7 @@ fn list_page_with_large_outputs_ends_early() {
 }
 
 #[test]
-fn list_of_nothing_is_empty() {
+fn empty_queue_or_zero_limit_gives_an_empty_page() {
     let mut rig = Rig::new();
     assert_eq!(page(&rig, &unfiltered()), (vec![], false));
     rig.submit(command(1));
@@ -168,7 +168,7 @@ fn sparse_filter_returns_a_short_page_with_a_cursor() {
 }
 
 #[test]
-fn pages_of_a_rare_status_are_in_order_of_id_both_ways() {
+fn rare_status_pages_are_sorted_by_id_in_both_directions() {
     let mut rig = Rig::new();
     rig.register_commands("w", 8);
     rig.apply(Command::SubmitJob((1..=100).map(command).collect()));
@@ -205,7 +205,7 @@ fn newest_filter(limit: usize) -> Filter {
 }
 
 #[test]
-fn order_of_submission_ignores_ids_for_every_status() {
+fn submission_order_is_independent_of_ids() {
     for seed in 0..8 {
         let mut numbers: Vec<u64> = (1..=100).collect();
         fastrand::Rng::with_seed(seed).shuffle(&mut numbers);
@@ -234,7 +234,7 @@ fn order_of_submission_ignores_ids_for_every_status() {
 }
 
 #[test]
-fn cursor_in_order_of_submission_outlives_its_job() {
+fn submission_order_cursor_survives_a_purge_of_its_job() {
     let mut rig = Rig::new();
     let ids = [0x90, 0xff, 0x00, 0x70, 0xfe].map(|byte| JobId([byte; 16]));
     rig.submit_all(ids.map(|id| NewJob { id, ..command(1) }));

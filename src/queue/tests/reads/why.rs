@@ -28,7 +28,7 @@ fn change(rig: &mut Rig, change: QueueChange) {
 }
 
 #[test]
-fn job_that_nothing_holds_up_is_next() {
+fn unblocked_job_is_reported_as_next() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
@@ -80,7 +80,7 @@ fn reasons_are_ordered_by_importance() {
 }
 
 #[test]
-fn workers_that_do_other_work_or_are_gone_do_not_count() {
+fn unsuitable_and_lost_workers_are_not_counted() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.submit(payload(2, "mail", b"x"));
@@ -123,7 +123,7 @@ fn format_tags(tags: &[Tag]) -> String {
 }
 
 #[test]
-fn full_workers_and_those_ahead_are_counted() {
+fn full_workers_and_jobs_ahead_are_counted() {
     let mut rig = Rig::new();
     rig.register_commands("a", 1);
     rig.register_commands("b", 2);
@@ -150,7 +150,7 @@ fn full_workers_and_those_ahead_are_counted() {
 }
 
 #[test]
-fn rate_names_the_next_start() {
+fn rate_limit_reason_names_the_next_start() {
     let mut rig = Rig::new();
     rig.register_commands("w", 9);
     let rate = Rate { count: 1, per_ms: 400 };

@@ -44,7 +44,7 @@ fn higher_priorities_are_counted_across_the_queue() {
 }
 
 #[test]
-fn advice_to_end_a_hold_never_names_a_scheduled_job() {
+fn run_now_hint_never_names_a_scheduled_job() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["a"]);
     rig.submit(member_with(2, "a", Options { delay_ms: Some(1 << 27), ..Options::default() }));

@@ -23,7 +23,7 @@ fn finish(rig: &mut Rig, number: u64, completed: bool) {
 }
 
 #[test]
-fn every_job_leads_to_the_same_stages_and_first_failure() {
+fn workflow_summary_is_the_same_from_every_job() {
     let mut rig = Rig::with_round_trips(Level::RESILIENCE).with_worker(4);
     rig.submit(command_with(1, task("split", &[])));
     rig.submit(command_with(

@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn image_restores_groups_and_turns(ops in ops(), cut in 0usize..80) {
+    fn image_restores_groups_and_round_robin_state(ops in ops(), cut in 0usize..80) {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = machine();
         run(&mut machine, before, &mut |_, _, _| {});

@@ -51,7 +51,7 @@ fn group_count(rig: &Rig) -> u64 {
 }
 
 #[test]
-fn newcomer_gets_the_next_slot_from_a_flood_also_after_a_restore() {
+fn new_group_is_not_starved_by_a_flood_even_after_a_restore() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["flood"; 9]);
     assert_eq!(drain(&mut rig, 2), [1, 2]);
@@ -61,7 +61,7 @@ fn newcomer_gets_the_next_slot_from_a_flood_also_after_a_restore() {
 }
 
 #[test]
-fn stream_of_newcomers_does_not_starve_a_group() {
+fn stream_of_new_groups_does_not_starve_an_old_one() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["old"; 3]);
     let mut order = drain(&mut rig, 1);
@@ -73,7 +73,7 @@ fn stream_of_newcomers_does_not_starve_a_group() {
 }
 
 #[test]
-fn priority_goes_before_turns() {
+fn priority_overrides_round_robin() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["a"]);
     for number in [2, 3] {
@@ -253,7 +253,7 @@ fn order_survives_retries_lost_workers_and_manual_retries() {
 }
 
 #[test]
-fn rate_is_remembered_while_the_group_is_empty_and_no_longer() {
+fn empty_group_keeps_its_rate_state_for_one_period() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 1_000 })));
     submit_to_groups(&mut rig, 1, &["a"]);
@@ -271,7 +271,7 @@ fn rate_is_remembered_while_the_group_is_empty_and_no_longer() {
 }
 
 #[test]
-fn rule_change_binds_at_once_and_unblocks_over_several_entries() {
+fn rule_change_applies_immediately_and_unblocks_over_several_entries() {
     let mut rig = rig(2_000);
     let jobs = (0..1_200).map(|at| member(1 + at, "q", &format!("g{}", at % 600)));
     rig.apply(Command::SubmitJob(jobs.collect()));
@@ -289,7 +289,7 @@ fn rule_change_binds_at_once_and_unblocks_over_several_entries() {
 }
 
 #[test]
-fn why_counts_the_groups_ahead_and_names_holders_that_wait() {
+fn why_counts_groups_ahead_and_names_waiting_slot_holders() {
     let mut rig = rig(9);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
     submit_to_groups(&mut rig, 1, &["a", "b", "c", "d"]);

@@ -42,7 +42,7 @@ fn busy_gpu(level: Level, rule: Command) -> Rig {
 }
 
 #[test]
-fn urgent_job_gets_both_slots_from_level_8() {
+fn urgent_job_is_not_starved_by_limits_from_level_8() {
     for level in [Level::GROUPS, Level::RESILIENCE] {
         for (rule, priority) in
             [(group_limit(1), 9), (group_limit(2), 9), (group_limit(1), 5), (queue_limit(1), 9)]
@@ -62,7 +62,7 @@ fn urgent_job_gets_both_slots_from_level_8() {
 }
 
 #[test]
-fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
+fn only_the_last_slot_is_reserved_until_the_urgent_job_starts() {
     for rule in [group_limit(3), queue_limit(3)] {
         let mut rig = busy_gpu(Level::RESILIENCE, rule);
         submit_to_groups(&mut rig, 1, &["a"; 4]);
@@ -78,7 +78,7 @@ fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
 }
 
 #[test]
-fn reservation_lapses_behind_a_long_attempt() {
+fn reservation_expires_behind_a_long_attempt() {
     let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
     rig.submit(gpu_job(1, "a", 9));
     submit_to_groups(&mut rig, 2, &["a"]);
@@ -90,7 +90,7 @@ fn reservation_lapses_behind_a_long_attempt() {
 }
 
 #[test]
-fn only_the_group_whose_turn_is_next_waits() {
+fn only_the_next_group_in_turn_reserves_its_slot() {
     let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
     submit_to_groups(&mut rig, 1, &["a", "b", "c"]);
     for (number, group) in (11..).zip(["a", "b", "c"]) {

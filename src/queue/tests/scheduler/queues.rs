@@ -56,7 +56,7 @@ fn paused_queue_accepts_jobs_but_starts_none() {
 }
 
 #[test]
-fn draining_queue_refuses_new_jobs_and_does_the_others() {
+fn draining_queue_rejects_new_jobs_and_runs_existing_ones() {
     let mut rig = rig();
     submit_mail(&mut rig, 1..=1);
     change(&mut rig, "mail", QueueChange::Drain);
@@ -68,7 +68,7 @@ fn draining_queue_refuses_new_jobs_and_does_the_others() {
 }
 
 #[test]
-fn limit_holds_for_all_that_runs_and_is_proposed() {
+fn limit_counts_running_and_proposed_jobs() {
     let mut rig = rig();
     submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Limit(Some(2)));
@@ -93,7 +93,7 @@ fn limit_holds_for_all_that_runs_and_is_proposed() {
 }
 
 #[test]
-fn rate_lets_jobs_begin_evenly() {
+fn rate_spaces_job_starts_evenly() {
     let mut rig = rig();
     submit_mail(&mut rig, 1..=5);
     change(&mut rig, "mail", QueueChange::Rate(Some(Rate { count: 2, per_ms: 1_000 })));
@@ -114,7 +114,7 @@ fn rate_lets_jobs_begin_evenly() {
 }
 
 #[test]
-fn queues_with_rules_stay_known_without_jobs_and_are_gone_with_the_last_rule() {
+fn empty_queue_is_listed_while_it_has_a_rule() {
     let mut rig = Rig::new();
     change(&mut rig, "empty", QueueChange::Limit(Some(3)));
     let names = |rig: &Rig| rig.machine.queues().map(|(name, _)| name.to_string()).collect();

@@ -112,7 +112,7 @@ fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
 }
 
 #[test]
-fn shared_devices_are_spread_before_they_are_shared() {
+fn jobs_use_idle_devices_before_sharing_one() {
     let mut rig = with_workers(&[("a", 8, "gpu=0,0,1,1")]);
     let jobs = ["gpu=2", "gpu=1", "gpu=1", "gpu=1"]
         .map(|needs| submit(&mut rig, "q", sized_options(1, needs)));
@@ -207,7 +207,7 @@ fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
 }
 
 #[test]
-fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
+fn reservation_does_not_starve_jobs_for_other_workers() {
     // The rivals of the payloads are a group of their queue, and then another queue.
     for (rival_queue, group) in [("q", GroupName::new("g").ok()), ("other", None)] {
         let mut rig = with_workers(&[("a", 2, "")]);
@@ -236,7 +236,7 @@ fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
 }
 
 #[test]
-fn reservation_leaves_the_rest_to_other_jobs_and_is_explained() {
+fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = with_workers(&[("a", 4, "gpu=0,1")]);
     let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
@@ -262,7 +262,7 @@ fn reservation_leaves_the_rest_to_other_jobs_and_is_explained() {
 }
 
 #[test]
-fn worker_is_not_reserved_while_its_job_waits_for_another() {
+fn worker_is_not_reserved_while_its_running_job_awaits_another() {
     let mut rig = with_workers(&[("a", 2, "")]);
     let parent = submit(&mut rig, "q", Options::default());
     rig.start();
@@ -274,7 +274,7 @@ fn worker_is_not_reserved_while_its_job_waits_for_another() {
 }
 
 #[test]
-fn job_that_fits_beside_a_waiting_job_reserves_its_worker() {
+fn awaited_job_reserves_the_worker_of_its_waiter_if_it_fits() {
     let mut rig = with_workers(&[("a", 4, "")]);
     let [parent, other] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
     rig.start();
@@ -287,7 +287,7 @@ fn job_that_fits_beside_a_waiting_job_reserves_its_worker() {
 }
 
 #[test]
-fn jobs_that_wait_for_a_device_leave_the_slots_to_a_wide_job() {
+fn jobs_waiting_for_a_device_do_not_block_a_multi_slot_reservation() {
     let mut rig = with_workers(&[("a", 5, "gpu=0, mem=8GiB")]);
     submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let plain = submit(&mut rig, "q", Options::default());
@@ -319,7 +319,7 @@ fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
 }
 
 #[test]
-fn jobs_of_other_sizes_make_the_count_ahead_a_lower_bound() {
+fn queue_position_is_a_lower_bound_with_mixed_sizes() {
     let mut rig = with_workers(&[]);
     let [_, second, _, last] =
         [2, 2, 3, 2].map(|slots| submit(&mut rig, "q", sized_options(slots, "")));
@@ -328,7 +328,7 @@ fn jobs_of_other_sizes_make_the_count_ahead_a_lower_bound() {
 }
 
 #[test]
-fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
+fn scheduling_cost_is_independent_of_jobs_that_do_not_fit() {
     let steps = [10, 10_000].map(|count| {
         let mut rig = with_workers(&[("a", 4, "gpu=0,")]).unchecked();
         (0..count)

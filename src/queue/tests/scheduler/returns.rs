@@ -30,7 +30,7 @@ fn attempt(fleet: &mut Fleet, job: u64, error: &str, next: NextStep) -> String {
 }
 
 #[test]
-fn a_returned_job_tries_each_worker_once_and_then_any() {
+fn declined_job_tries_each_worker_once_before_repeating() {
     for options in [Options::default(), sized_options(2, &[]), in_group("g", Options::default())] {
         let mut fleet = with_canary(40, 8);
         let job = fleet.submit("q", options);
@@ -41,7 +41,7 @@ fn a_returned_job_tries_each_worker_once_and_then_any() {
 }
 
 #[test]
-fn only_a_return_avoids_its_worker() {
+fn only_a_declined_job_avoids_its_worker() {
     let long = format!("{}: waiting for another version", "€".repeat(100));
     for (error, next, expected) in [
         ("unknown field 'cents': waiting for another version", DELAY, "canary"),
@@ -66,7 +66,7 @@ fn only_a_return_avoids_its_worker() {
 }
 
 #[test]
-fn a_failure_after_a_return_is_no_return() {
+fn failure_after_a_decline_does_not_avoid_the_worker() {
     let mut fleet = with_canary(1, 8);
     let job = fleet.submit("q", Options { retries: 2, backoff_ms: 0, ..Options::default() });
     assert_eq!(attempt(&mut fleet, job, UNKNOWN, DELAY), "old0");
@@ -75,7 +75,7 @@ fn a_failure_after_a_return_is_no_return() {
 }
 
 #[test]
-fn a_returned_job_goes_back_if_it_fits_nowhere_else() {
+fn declined_job_reuses_its_worker_if_no_other_fits() {
     for slots in [1, 2] {
         let mut fleet = with_canary(1, slots);
         let job = fleet.submit("q", sized_options(slots, &[]));
@@ -84,7 +84,7 @@ fn a_returned_job_goes_back_if_it_fits_nowhere_else() {
 }
 
 #[test]
-fn a_return_affects_no_other_job_and_no_restarted_worker() {
+fn decline_affects_no_other_job_or_restarted_worker() {
     let mut fleet = with_canary(1, 8);
     let job = fleet.submit("q", Options::default());
     attempt(&mut fleet, job, UNKNOWN, DELAY);

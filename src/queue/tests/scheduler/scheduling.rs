@@ -47,7 +47,7 @@ fn schedule_without_jobs_or_workers_chooses_nothing() {
 }
 
 #[test]
-fn schedule_fills_slots_evenly_and_never_beyond() {
+fn schedule_fills_slots_evenly_without_overcommitting() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=9);
     rig.register_commands("a", 2);
@@ -59,7 +59,7 @@ fn schedule_fills_slots_evenly_and_never_beyond() {
 }
 
 #[test]
-fn schedule_equal_loads_go_to_who_waited_longest() {
+fn load_ties_go_to_the_least_recently_assigned_worker() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=4);
     for name in ["a", "b", "c"] {
@@ -76,7 +76,7 @@ fn schedule_equal_loads_go_to_who_waited_longest() {
 }
 
 #[test]
-fn schedule_of_equal_loads_takes_what_is_proposed_for_newer_than_all_applied() {
+fn load_ties_treat_proposed_assignments_as_most_recent() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=4);
     rig.register_commands("a", 4);
@@ -93,7 +93,7 @@ fn schedule_of_equal_loads_takes_what_is_proposed_for_newer_than_all_applied() {
 }
 
 #[test]
-fn schedule_remembers_over_a_restart_who_waited_longest() {
+fn assignment_recency_survives_a_worker_restart() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=2);
     rig.register_commands("a", 1);
@@ -117,7 +117,7 @@ fn unassignable_job_blocks_no_others() {
 }
 
 #[test]
-fn schedule_worker_of_several_queues_serves_them_in_commit_order() {
+fn multi_queue_worker_gets_jobs_in_commit_order() {
     let mut rig = Rig::new();
     for (number, name) in [(1, "z"), (2, "a"), (3, "z"), (4, "a")] {
         rig.submit(payload(number, name, b""));
@@ -128,7 +128,7 @@ fn schedule_worker_of_several_queues_serves_them_in_commit_order() {
 }
 
 #[test]
-fn schedule_job_returned_by_loss_is_first_again() {
+fn job_of_a_lost_worker_is_scheduled_first() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
     rig.register_commands("a", 1);
@@ -142,7 +142,7 @@ fn schedule_job_returned_by_loss_is_first_again() {
 }
 
 #[test]
-fn schedule_passes_over_workers_that_are_not_alive() {
+fn schedule_skips_dead_workers() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
     rig.register_commands("a", 2);
@@ -153,7 +153,7 @@ fn schedule_passes_over_workers_that_are_not_alive() {
 }
 
 #[test]
-fn schedule_counts_what_is_proposed() {
+fn schedule_counts_proposed_assignments() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=6);
     rig.register_commands("a", 2);
@@ -182,7 +182,7 @@ fn schedule_counts_what_is_proposed() {
 }
 
 #[test]
-fn schedule_of_a_new_start_owes_nothing_to_proposals_for_the_old() {
+fn proposals_for_an_old_incarnation_use_no_slots_of_the_new_one() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=2);
     rig.register_commands("a", 1);
@@ -194,7 +194,7 @@ fn schedule_of_a_new_start_owes_nothing_to_proposals_for_the_old() {
 }
 
 #[test]
-fn schedule_never_fills_more_than_one_entry_holds() {
+fn schedule_is_limited_to_one_entry() {
     let mut rig = Rig::new();
     rig.apply(Command::SubmitJob((1..=5_000).map(command).collect()));
     rig.register_commands("a", 4_096);
@@ -270,7 +270,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn schedule_chooses_as_the_naive_oracle_does(
+    fn schedule_matches_a_naive_oracle(
         ops in ops(),
         dead in 0u8..16,
         rounds in prop::collection::vec(0usize..6, 1..4),
@@ -307,7 +307,7 @@ proptest! {
 
 /// Checks the generator: it must reach states in which the scheduler has a choice.
 #[test]
-fn oracle_is_tried_on_states_with_choices() {
+fn generated_operations_reach_a_schedulable_state() {
     let mut machine = Machine::new();
     let ops = [
         Op::Register { worker: 0, start: 1, slots: 2, serves: 0, gave_up: None },

@@ -219,7 +219,7 @@ fn scheduled_pairs(machine: &Machine) -> Vec<Pair> {
 }
 
 #[test]
-fn sized_jobs_start_as_the_naive_scheduler_chooses() {
+fn sized_jobs_match_a_naive_scheduler() {
     for seed in 0..sample_or_full(3, 16) {
         println!("seed {seed}");
         run(seed, false, |machine| {
@@ -232,7 +232,7 @@ fn sized_jobs_start_as_the_naive_scheduler_chooses() {
 }
 
 #[test]
-fn only_a_reservation_keeps_a_job_of_any_queue_or_group_from_room_that_it_fits() {
+fn job_that_fits_waits_only_for_a_reservation() {
     for seed in 0..sample_or_full(2, 12) {
         println!("seed {seed}");
         run(seed, true, |machine| {

@@ -20,7 +20,7 @@ fn mem(mib: u64) -> Options {
 }
 
 #[test]
-fn exact_amounts_decide_what_fits_in_a_shared_line() {
+fn exact_amounts_decide_the_fit_within_a_size_class() {
     for group in ["", "g"] {
         let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(8, &[("mem", 1000)]));
@@ -78,7 +78,7 @@ fn seconds_until_start(fleet: &mut Fleet, large: u64, running: Vec<u64>) -> u64 
 }
 
 #[test]
-fn large_job_starts_on_the_worker_that_can_empty() {
+fn large_job_avoids_workers_with_endless_jobs() {
     crate::seeded_bugs::plant_for_test();
     // The endless jobs have different ages, and the last cluster is too large to compare each time.
     for stuck in [1_u32, 3, 40] {
@@ -127,7 +127,7 @@ fn detached_attempt_does_not_pin_the_reservation() {
 }
 
 #[test]
-fn second_worker_is_reserved_only_behind_old_attempts() {
+fn second_worker_is_reserved_only_behind_long_running_attempts() {
     for (age_ms, is_reserved) in [(BLOCKER_AGE_MS_MIN - 100, false), (BLOCKER_AGE_MS_MIN, true)] {
         let mut fleet = Fleet::with_round_trips();
         fleet.register("a", &host(4, &[]));
@@ -146,7 +146,7 @@ fn second_worker_is_reserved_only_behind_old_attempts() {
 }
 
 #[test]
-fn job_stuck_on_the_largest_worker_does_not_block_reservations_of_smaller_ones() {
+fn blocked_largest_worker_does_not_prevent_other_reservations() {
     let mut fleet = Fleet::unchecked();
     fleet.register("big", &host(1, &[("mem", 9000)]));
     fleet.submit("q", mem(5000));
@@ -228,7 +228,7 @@ fn steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] {
 }
 
 #[test]
-fn waiting_jobs_cost_nothing_each() {
+fn scheduling_cost_is_independent_of_waiting_jobs() {
     fn mib(number: u64) -> u64 {
         6000 + number * 7919 % 10_000
     }
@@ -256,7 +256,7 @@ fn waiting_jobs_cost_nothing_each() {
 }
 
 #[test]
-fn small_job_passes_large_ones_without_a_search_of_all_workers() {
+fn small_job_overtakes_large_ones_without_scanning_all_workers() {
     let steps = |workers: u64| {
         let mut fleet = Fleet::unchecked();
         (0..workers).for_each(|n| fleet.register(&format!("w{n}"), &host(4, &[("mem", 1000)])));
@@ -272,7 +272,7 @@ fn small_job_passes_large_ones_without_a_search_of_all_workers() {
 }
 
 #[test]
-fn round_is_linear_in_the_lines_that_wait() {
+fn scheduling_cost_is_linear_in_distinct_job_sizes() {
     // Below level 9, each size has its own line.
     let examined = |sizes: u64| {
         let mut fleet = Fleet::unchecked();

@@ -109,7 +109,7 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
 }
 
 #[test]
-fn shortest_lease_raises_only_a_shorter_default() {
+fn minimum_lease_raises_only_a_shorter_default() {
     let mut rig = Rig::with_round_trips(Level::ELEMENTS);
     register(&mut rig, 1, Some(1), &[]);
     let cases = [
@@ -133,7 +133,7 @@ fn shortest_lease_raises_only_a_shorter_default() {
 }
 
 #[test]
-fn released_worker_gets_no_long_lease() {
+fn worker_of_an_older_release_gets_no_long_lease() {
     let mut rig = rig_with_running_jobs(None, [leased_options()]);
     let (job, fence) = rig.attempt(1);
     rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
@@ -142,7 +142,7 @@ fn released_worker_gets_no_long_lease() {
 }
 
 #[test]
-fn repeated_registration_declares_the_process_in_place() {
+fn repeated_registration_can_add_a_process_secret() {
     let mut rig = rig_with_running_jobs(None, [leased_options()]);
     let (job, fence) = rig.attempt(1);
     assert_eq!(register(&mut rig, 1, Some(1), &[]), Outcome::ProcessRegistered(vec![]));
@@ -171,7 +171,7 @@ fn only_a_new_cluster_defaults_to_automatic_leases() {
 }
 
 #[test]
-fn returning_process_adopts_what_it_kept() {
+fn reregistered_process_adopts_the_attempts_it_kept() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options(), leased_options()]);
     let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![]));
@@ -187,7 +187,7 @@ fn returning_process_adopts_what_it_kept() {
 }
 
 #[test]
-fn unreported_ordinary_attempt_can_be_kept() {
+fn reregistration_can_keep_an_unreported_attempt_without_a_lease() {
     let mut rig = rig_with_running_jobs(Some(1), [Options::default(), Options::default()]);
     register(&mut rig, 2, Some(1), &[1]);
     assert_eq!((rig.state(2), rig.machine.lease_of(id(1))), ((Status::Pending, 1), None));
@@ -196,7 +196,7 @@ fn unreported_ordinary_attempt_can_be_kept() {
 }
 
 #[test]
-fn expiry_before_the_return_wins() {
+fn lease_that_expired_before_reregistration_stays_expired() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
@@ -206,7 +206,7 @@ fn expiry_before_the_return_wins() {
 }
 
 #[test]
-fn reused_name_neither_adopts_nor_requeues() {
+fn another_process_with_the_same_name_neither_adopts_nor_requeues() {
     for process in [Some(2), None] {
         let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
         register(&mut rig, 2, process, &[1]);
@@ -342,7 +342,7 @@ fn interrupted_attempt_keeps_its_number_reason_and_output() {
 }
 
 #[test]
-fn unclear_death_makes_leased_jobs_suspects_only_when_they_are_lost() {
+fn leased_jobs_become_suspects_only_when_their_attempts_are_lost() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     for incarnation in 2..=3 {
         register(&mut rig, incarnation, Some(1), &[]);

@@ -26,7 +26,7 @@ fn register_new_worker_is_recorded() {
 }
 
 #[test]
-fn register_same_start_again_changes_nothing() {
+fn repeated_registration_changes_nothing() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));
@@ -40,7 +40,7 @@ fn register_same_start_again_changes_nothing() {
 }
 
 #[test]
-fn register_new_start_makes_held_jobs_pending_with_the_next_attempt() {
+fn new_incarnation_requeues_running_jobs_and_uses_an_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register(command_registration("w", 1));
@@ -58,7 +58,7 @@ fn register_new_start_makes_held_jobs_pending_with_the_next_attempt() {
 
 /// An external worker that used a node's name would end all jobs running on that node.
 #[test]
-fn register_for_payloads_under_the_name_of_a_node_is_refused() {
+fn payload_worker_cannot_use_a_node_name() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("node-2", 1));
@@ -74,7 +74,7 @@ fn register_for_payloads_under_the_name_of_a_node_is_refused() {
 }
 
 #[test]
-fn register_new_start_that_gave_up_burns_no_attempt() {
+fn abandoning_the_last_incarnation_uses_no_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));
@@ -87,7 +87,7 @@ fn register_new_start_that_gave_up_burns_no_attempt() {
 /// A process stalls. A second process takes its name and dies while holding a job. When the first
 /// resumes, it can release only its own jobs.
 #[test]
-fn register_new_start_that_gave_up_another_than_the_last_burns_an_attempt() {
+fn abandoning_an_older_incarnation_uses_an_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));
@@ -99,7 +99,7 @@ fn register_new_start_that_gave_up_another_than_the_last_burns_an_attempt() {
 }
 
 #[test]
-fn register_new_start_when_attempts_are_used_up_fails_the_job() {
+fn new_incarnation_fails_a_job_without_attempts_left() {
     let mut rig = Rig::with_limits(Limits { attempts_max: 2, ..Limits::default() });
     rig.submit_commands([1]);
     rig.register(command_registration("node-3", 1));
@@ -115,7 +115,7 @@ fn register_new_start_when_attempts_are_used_up_fails_the_job() {
 }
 
 #[test]
-fn register_start_judged_lost_or_superseded_is_refused() {
+fn lost_or_superseded_incarnation_cannot_register() {
     let mut rig = Rig::new();
     rig.register(command_registration("w", 1));
     rig.register(command_registration("w", 2));
@@ -147,7 +147,7 @@ fn late_registration_of_a_dead_incarnation_is_harmless() {
 
 /// Even after the highest possible start number, the next process with that name can register.
 #[test]
-fn register_of_the_highest_number_is_followed_by_others() {
+fn highest_initial_incarnation_can_be_superseded() {
     let mut rig = Rig::new();
     let highest = Incarnation::first(Millis(u64::MAX), u64::MAX);
     for above in [Incarnation(highest.0 + 1), Incarnation::MAX, Incarnation(u64::MAX)] {
@@ -171,7 +171,7 @@ fn register_of_the_highest_number_is_followed_by_others() {
 }
 
 #[test]
-fn register_out_of_bounds_is_invalid() {
+fn out_of_range_registration_is_rejected() {
     let mut rig = Rig::new();
     let above = Incarnation::MAX.0 + 1;
     assert_eq!(rig.register(command_registration("w", above)), RegisterOutcome::Invalid);
@@ -189,7 +189,7 @@ fn register_out_of_bounds_is_invalid() {
 }
 
 #[test]
-fn register_beyond_the_registry_drops_the_longest_gone_only() {
+fn full_registry_evicts_only_the_oldest_departed_worker() {
     let mut rig = Rig::with_limits(Limits { workers_max: 2, ..Limits::default() });
     rig.register(command_registration("a", 1));
     rig.register(command_registration("b", 1));
@@ -208,7 +208,7 @@ fn register_beyond_the_registry_drops_the_longest_gone_only() {
 }
 
 #[test]
-fn lose_live_start_returns_its_jobs_in_their_places() {
+fn worker_loss_requeues_jobs_in_their_original_order() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2, 3]);
     rig.register(command_registration("w", 1));
@@ -222,7 +222,7 @@ fn lose_live_start_returns_its_jobs_in_their_places() {
 }
 
 #[test]
-fn lose_other_start_or_gone_worker_changes_nothing() {
+fn loss_of_another_incarnation_or_departed_worker_is_ignored() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 2));
@@ -237,7 +237,7 @@ fn lose_other_start_or_gone_worker_changes_nothing() {
 }
 
 #[test]
-fn lose_three_times_fails_the_job_with_the_reason() {
+fn three_worker_losses_fail_the_job_with_a_reason() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     for start in 1..=3 {
@@ -252,7 +252,7 @@ fn lose_three_times_fails_the_job_with_the_reason() {
 }
 
 #[test]
-fn release_gives_back_what_is_held_under_that_token_only() {
+fn release_needs_the_matching_worker_and_fence() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register(command_registration("w", 1));
@@ -282,7 +282,7 @@ fn release_gives_back_what_is_held_under_that_token_only() {
 }
 
 #[test]
-fn release_leaving_gives_back_everything_and_gets_no_more() {
+fn deregistration_releases_all_jobs_and_stops_assignments() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2, 3]);
     rig.register(command_registration("w", 1));

@@ -76,7 +76,7 @@ fn job_that_crashes_its_worker_fails_alone() {
 }
 
 #[test]
-fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
+fn crashing_job_does_not_fail_jobs_with_earlier_worker_losses() {
     for earlier_deaths in 1..=2 {
         let mut rig = rig(Level::RESILIENCE, 10);
         rig.apply(Command::SubmitJob((1..=8).map(plain_job).collect()));
@@ -90,14 +90,14 @@ fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
 }
 
 #[test]
-fn culprit_in_a_backlog_is_excused_only_once() {
+fn crashing_job_in_a_backlog_gets_only_one_free_attempt() {
     let mut rig = rig(Level::RESILIENCE, 4);
     rig.apply(Command::SubmitJob((1..=40).map(plain_job).collect()));
     assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
 }
 
 #[test]
-fn job_with_two_attempts_outlives_a_culprit() {
+fn job_with_two_attempts_survives_a_crashing_neighbour() {
     let mut rig = rig(Level::RESILIENCE, 10);
     rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
     rig.apply(Command::SubmitJob((1..=4).map(plain_job).collect()));
@@ -162,7 +162,7 @@ fn only_job_of_a_prefetching_worker_gets_no_free_attempt() {
 }
 
 #[test]
-fn job_whose_start_is_never_reported_fails_in_the_end() {
+fn job_whose_start_is_never_reported_eventually_fails() {
     let mut rig = prefetching_rig(Level::ELEMENTS, 1);
     let crashes = (0..100).take_while(|_| start_and_crash(&mut rig, &[]) > 0).count();
     assert_eq!((crashes, rig.status(1)), (23, Status::Failed));
@@ -181,14 +181,14 @@ fn crash_is_not_an_interruption() {
 }
 
 #[test]
-fn jobs_run_together_again_below_level_8() {
+fn suspects_are_not_isolated_below_level_8() {
     let mut rig = rig(Level::GROUPS, 4);
     crash_twice(&mut rig, (1..=3).map(plain_job));
     assert_eq!(rig.start(), [1, 2, 3]);
 }
 
 #[test]
-fn other_jobs_pass_a_waiting_suspect() {
+fn other_jobs_overtake_a_waiting_suspect() {
     for group in ["", "g"] {
         let mut rig = rig(Level::RESILIENCE, 3);
         crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
@@ -214,7 +214,7 @@ fn ordered_group_waits_for_its_suspect() {
 }
 
 #[test]
-fn each_worker_gets_one_suspect_counting_proposals() {
+fn each_worker_gets_at_most_one_suspect_including_proposals() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=4).map(plain_job));
     rig.register_commands("x", 4);
@@ -229,7 +229,7 @@ fn each_worker_gets_one_suspect_counting_proposals() {
 }
 
 #[test]
-fn second_suspect_is_not_assigned() {
+fn second_suspect_is_not_assigned_to_the_same_worker() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=3).map(plain_job));
     assert_eq!(rig.assign(vec![pair(1, "w", 3), pair(2, "w", 3)]), 1);

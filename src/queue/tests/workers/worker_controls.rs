@@ -44,7 +44,7 @@ fn start(rig: &mut Rig, start: u64, gave_up: Option<u64>) {
 }
 
 #[test]
-fn worker_kept_quiet_is_given_nothing_and_keeps_what_it_has() {
+fn quiet_worker_keeps_its_jobs_and_gets_no_new_ones() {
     let mut rig = Rig::new();
     rig.register_commands("w", 2);
     rig.submit_commands(1..=2);
@@ -62,7 +62,7 @@ fn worker_kept_quiet_is_given_nothing_and_keeps_what_it_has() {
 }
 
 #[test]
-fn quiet_stays_over_restarts_and_a_drain_ends_with_its_process() {
+fn restart_keeps_quiet_and_clears_drain() {
     let mut rig = Rig::new();
     start(&mut rig, 1, None);
     set_intake(&mut rig, "w", Intake::Drain);
@@ -77,7 +77,7 @@ fn quiet_stays_over_restarts_and_a_drain_ends_with_its_process() {
 }
 
 #[test]
-fn worker_that_is_gone_can_be_quiet_but_not_drained() {
+fn lost_worker_can_be_quieted_but_not_drained() {
     let mut rig = Rig::new();
     assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::NotFound);
     rig.register_commands("w", 1);
@@ -89,7 +89,7 @@ fn worker_that_is_gone_can_be_quiet_but_not_drained() {
 }
 
 #[test]
-fn decision_about_a_worker_is_in_the_digest() {
+fn worker_intake_affects_the_digest() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     let mut other = Rig::new();
@@ -100,7 +100,7 @@ fn decision_about_a_worker_is_in_the_digest() {
 }
 
 #[test]
-fn progress_is_kept_while_the_job_runs_and_after_its_end() {
+fn progress_is_kept_after_the_job_finishes() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
@@ -117,7 +117,7 @@ fn progress_is_kept_while_the_job_runs_and_after_its_end() {
 }
 
 #[test]
-fn progress_of_an_attempt_that_is_over_is_stale() {
+fn progress_of_a_finished_attempt_is_stale() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
@@ -137,7 +137,7 @@ fn progress_of_an_attempt_that_is_over_is_stale() {
 }
 
 #[test]
-fn progress_out_of_bounds_is_brought_within_them() {
+fn out_of_range_progress_is_clamped() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
@@ -148,7 +148,7 @@ fn progress_out_of_bounds_is_brought_within_them() {
 }
 
 #[test]
-fn progress_with_and_without_a_note_is_in_the_image() {
+fn progress_survives_a_restore() {
     for note in ["", "half"] {
         let mut rig = Rig::new();
         rig.register_commands("w", 1);

@@ -64,7 +64,7 @@ fn brute_force(history: &[Operation<Op>], done: &mut Vec<bool>, state: u8) -> bo
 }
 
 #[test]
-fn search_agrees_with_trying_every_order() {
+fn search_matches_brute_force() {
     let mut rng = fastrand::Rng::with_seed(7);
     let mut counts = [0, 0];
     for _ in 0..20_000 {
@@ -90,7 +90,7 @@ fn search_agrees_with_trying_every_order() {
 }
 
 #[test]
-fn stale_read_is_illegal_and_says_what_could_not_follow() {
+fn stale_read_is_illegal_and_identified() {
     let history = [
         new_operation(Op::Write(1), 0, Some(10)),
         new_operation(Op::Write(2), 20, Some(30)),
@@ -106,7 +106,7 @@ fn stale_read_is_illegal_and_says_what_could_not_follow() {
 }
 
 #[test]
-fn unknown_write_explains_a_read_at_any_later_time_and_needs_not_happen() {
+fn unknown_write_may_apply_late_or_never() {
     let write = new_operation(Op::Write(2), 0, None);
     let late = [
         write.clone(),
@@ -122,7 +122,7 @@ fn unknown_write_explains_a_read_at_any_later_time_and_needs_not_happen() {
 }
 
 #[test]
-fn exhausted_search_does_not_pass() {
+fn search_that_exceeds_its_step_limit_is_undecided() {
     let history: Vec<_> = (0..9).map(|n| new_operation(Op::Write(n), 0, Some(100))).collect();
     assert!(matches!(check(&Register, &history, 100), Verdict::Legal { .. }));
     assert_eq!(check(&Register, &history, 5), Verdict::Undecided { steps: 5 });

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_cover_every_range_in_whole_steps() {
+    fn counters_cover_every_chart_range_in_whole_steps() {
         for Range { name, step, bucket_ms, buckets, .. } in Range::ALL {
             assert_eq!(bucket_ms % step.ms(), 0, "{name}");
             assert!(bucket_ms * buckets <= step.ms() * step.count() as u64, "{name}");

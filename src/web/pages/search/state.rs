@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lookup_of_a_queue_starts_before_its_name() {
+    fn queue_lookup_cursor_sorts_before_the_name() {
         for name in ["mail", "a", "a-", "a.", "a0", "aA", "a_", "--", &"z".repeat(64)] {
             let name = QueueName::new(name).unwrap();
             assert!(name_before(&name).unwrap() < name, "{name}");

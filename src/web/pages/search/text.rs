@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_found_as_stored_and_as_shown() {
+    fn search_matches_stored_and_displayed_text() {
         let finds =
             |text, kind, body: &str| SearchText::new(text).occurs_in_body(kind, body.as_bytes());
         for body in [r#"{"order":10003,"to":["a, b"]}"#, r#"{"order": 10003, "to": ["a, b"]}"#] {

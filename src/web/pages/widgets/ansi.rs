@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_become_classes_and_text_stays_text() {
+    fn colours_become_css_classes_and_text_is_escaped() {
         let shown = render(b"a\x1b[1;31m<b>\x1b[0m c\x1b[38;5;31md\x1b[2J").into_string();
         assert_eq!(shown, "a<span class=\"red bold\">&lt;b&gt;</span> cd");
     }

@@ -26,7 +26,7 @@ fn paused(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn pause_stays_with_its_line_or_the_file_is_refused() {
+fn pause_follows_its_line_or_the_file_is_rejected() {
     let cluster = Cluster::start("cron pause", 1, &[]);
     let first = "0 3 1 1 * ./job purge --days 3;;0 4 1 1 * ./job invoices";
     let twice = "0 3 1 1 * ./job purge;;0 4 1 1 * ./job purge";
@@ -82,7 +82,7 @@ fn pause_stays_with_its_line_or_the_file_is_refused() {
 }
 
 #[test]
-fn guess_is_refused_only_if_a_setting_depends_on_it() {
+fn ambiguous_match_is_rejected_only_if_settings_would_change() {
     let cluster = Cluster::start("cron guess", 1, &[]);
     for flags in [["--tag", "db"], ["--queue", "night"]] {
         apply(&cluster, &[], "");
@@ -97,7 +97,7 @@ fn guess_is_refused_only_if_a_setting_depends_on_it() {
 }
 
 #[test]
-fn options_are_kept_unless_the_file_states_them() {
+fn options_are_kept_unless_the_file_sets_them() {
     let cluster = Cluster::start("cron options", 1, &[]);
     let options = || crons(&cluster)[0]["options"].clone();
     apply(&cluster, &[], "@yearly ./sync");
@@ -130,7 +130,7 @@ fn options_are_kept_unless_the_file_states_them() {
 }
 
 #[test]
-fn only_the_system_crontabs_are_known_to_have_users() {
+fn user_column_is_assumed_only_for_system_crontabs() {
     let cluster = Cluster::start("cron users", 1, &[]);
     let import = |name: &str, command: &str| {
         let path = cluster.dir().join(name);

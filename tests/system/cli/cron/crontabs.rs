@@ -20,7 +20,7 @@ fn entry(text: &str) -> Entry {
 }
 
 #[test]
-fn newer_schedules_have_their_slots_and_their_level() {
+fn extended_schedules_compute_slots_and_require_their_level() {
     for (spec, slots) in [
         ("0 12 * * mon#1", ["2026-12-07T12", "2027-01-04T12"]),
         ("0 0 12 ? * MON#1", ["2026-12-07T12", "2027-01-04T12"]),
@@ -64,7 +64,7 @@ fn newer_schedules_have_their_slots_and_their_level() {
 }
 
 #[test]
-fn worded_schedule_parses_and_pasted_one_gets_a_hint() {
+fn plain_english_schedules_parse_and_pasted_lines_get_a_hint() {
     for (text, spec) in [
         ("5pm", "0 17 * * *"),
         ("every Monday at 8:30", "30 8 * * mon"),
@@ -95,7 +95,7 @@ fn worded_schedule_parses_and_pasted_one_gets_a_hint() {
 }
 
 #[test]
-fn lines_are_taken_as_cron_takes_them() {
+fn lines_are_parsed_like_cron() {
     for (line, spec, command, note) in [
         (
             "17 *\t* * *\troot    cd / && run-parts x",
@@ -167,7 +167,7 @@ fn invalid_lines_are_rejected_with_a_hint() {
 }
 
 #[test]
-fn shell_words_and_wrappers_are_never_users() {
+fn shell_builtins_and_wrappers_are_not_parsed_as_users() {
     for command in ["cd /app && ./run", "env A=1 /run", "nice /run", "php artisan x", "test -x /a"]
     {
         let line = format!("@daily {command}");
@@ -178,7 +178,7 @@ fn shell_words_and_wrappers_are_never_users() {
 }
 
 #[test]
-fn variables_hold_for_the_lines_after_them() {
+fn variables_apply_to_later_lines() {
     let read = entry(
         "A=1\nA = ' x=y '\nSHELL=/bin/bash\nHOME=/srv\nCRON_TZ=\"Europe/Zurich\"\n# name: n\n@daily /a",
     );
@@ -200,7 +200,7 @@ fn variables_hold_for_the_lines_after_them() {
 }
 
 #[test]
-fn any_line_is_accounted_for_and_any_command_comes_through() {
+fn random_lines_are_classified_and_commands_round_trip() {
     let parts: Vec<_> =
         "*|*|*|0|1|7|31|-|/|,|#|l|?|mon|@every|%|\\|=|'|\u{e9}|root| ".split('|').collect();
     let (mut rng, mut taken) = (fastrand::Rng::with_seed(2), 0);

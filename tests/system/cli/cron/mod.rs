@@ -73,7 +73,7 @@ fn node() -> FakeNode {
 }
 
 #[test]
-fn cron_is_sent_as_it_was_written() {
+fn add_sends_the_given_cron() {
     let node = node();
     let args = ["cron", "add", "nightly", "30 2 * * *", "--tz", "Europe/Berlin", "--missed", "all"];
     let more = ["--queue", "mail", "--retries", "3", "--", "./backup", "-x"];
@@ -89,7 +89,10 @@ fn cron_is_sent_as_it_was_written() {
         body: Body::Command(vec!["./backup".into(), "-x".into()]),
         options: Options::shared(Options { retries: 3, ..Options::default() }),
     };
-    assert_eq!(node.asked().first(), Some(&Request::AddCron(Box::new(cron), Placing::default())));
+    assert_eq!(
+        node.received().first(),
+        Some(&Request::AddCron(Box::new(cron), Placing::default()))
+    );
     let object = json(&node.raftq(&["cron", "add", "p", "@hourly", "--payload", "x", "--json"]));
     let wanted = serde_json::json!({"cron": "p", "created": true, "next_ms": 1_795_773_600_000u64});
     assert_eq!(object, wanted);
@@ -110,12 +113,12 @@ fn invalid_cron_is_a_usage_error() {
         let output = node.raftq(&[&["cron", "add"], args].concat());
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         assert!(stderr(&output).contains(why), "{args:?}: {}", stderr(&output));
-        assert_eq!(node.asked(), [], "{args:?}");
+        assert_eq!(node.received(), [], "{args:?}");
     }
 }
 
 #[test]
-fn crons_are_a_table_and_objects() {
+fn crons_print_as_a_table_and_json() {
     let text = stdout(&node().raftq(&["cron", "list"]));
     let lines: Vec<&str> = text.lines().collect();
     let head: Vec<&str> = lines[0].split_whitespace().collect();
@@ -135,7 +138,7 @@ fn crons_are_a_table_and_objects() {
 }
 
 #[test]
-fn changes_are_sent_as_they_were_written() {
+fn each_subcommand_sends_its_cron_change() {
     let id: JobId = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6".parse().unwrap();
     for (args, change, said) in [
         (&["pause", "a"][..], CronChange::Pause, "a  paused\n"),
@@ -150,12 +153,12 @@ fn changes_are_sent_as_they_were_written() {
         let node = node();
         let output = node.raftq(&[&["cron"], args].concat());
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), said), "{args:?}");
-        assert_eq!(node.asked(), [Request::ChangeCron { name: name("a"), change }]);
+        assert_eq!(node.received(), [Request::ChangeCron { name: name("a"), change }]);
     }
 }
 
 #[test]
-fn job_of_a_trigger_is_named_though_stdout_takes_nothing() {
+fn triggered_job_id_goes_to_stderr_if_stdout_fails() {
     let node = node();
     let id = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
     for format in [&[][..], &["--json"]] {
@@ -193,7 +196,7 @@ fn unknown_outcome_has_a_retry_hint() {
 }
 
 #[test]
-fn addition_shows_three_slots_on_both_clocks_and_what_may_surprise() {
+fn add_shows_the_next_three_slots_and_warnings() {
     let node = node();
     let told = |args: &[&str]| {
         let mut command = node.command(&[&["cron", "add", "x"], args].concat());

@@ -21,7 +21,7 @@ fn at(text: &str) -> Result<String, String> {
 }
 
 #[test]
-fn lengths_are_read_alike_by_options_and_by_every() {
+fn durations_parse_the_same_in_options_and_schedules() {
     for (text, seconds) in [
         ("5 min", 300),
         ("5min", 300),
@@ -47,7 +47,7 @@ fn lengths_are_read_alike_by_options_and_by_every() {
 }
 
 #[test]
-fn advice_for_a_length_means_the_same_length() {
+fn suggested_duration_has_the_intended_value() {
     for (text, advised, seconds) in [
         ("90", "90s", 90),
         ("90", "90m", 5400),

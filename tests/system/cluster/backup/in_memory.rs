@@ -78,7 +78,7 @@ fn at(now: u64) -> Rebase {
 }
 
 #[test]
-fn b1_every_flipped_byte_and_every_cut_is_found() {
+fn b1_every_flipped_byte_and_truncation_is_detected() {
     let good = written(&head());
     assert_eq!(load(&good).unwrap().digest(), queue().digest());
     for at in 0..good.len() {
@@ -92,7 +92,7 @@ fn b1_every_flipped_byte_and_every_cut_is_found() {
 }
 
 #[test]
-fn changed_records_under_right_checksums_are_refused_or_harmless() {
+fn mutated_records_with_valid_checksums_are_rejected_or_harmless() {
     let good = written(&head());
     let (mut records, mut rest) = (Vec::new(), &good[12..good.len() - 36]);
     while let Some(length) = rest.first_chunk().map(|it| u32::from_le_bytes(*it) as usize) {
@@ -129,7 +129,7 @@ fn changed_records_under_right_checksums_are_refused_or_harmless() {
 }
 
 #[test]
-fn b9_backup_of_a_newer_program_is_refused_by_name() {
+fn b9_backup_from_a_newer_version_is_rejected() {
     let level = Level::NEWEST.next();
     let mut bytes = written(&Head { level, ..head() });
     let why = load(&bytes).unwrap_err().to_string();
@@ -140,7 +140,7 @@ fn b9_backup_of_a_newer_program_is_refused_by_name() {
 }
 
 #[test]
-fn b4_fences_rise_whichever_backup_is_restored_next() {
+fn b4_fences_increase_across_any_sequence_of_restores() {
     let mut rng = fastrand::Rng::with_seed(4);
     let (mut backups, mut now, mut index) = (vec![queue()], THEN, queue().applied_index());
     for _ in 0..200 {
@@ -157,7 +157,7 @@ fn b4_fences_rise_whichever_backup_is_restored_next() {
 }
 
 #[test]
-fn b4_wrong_clocks_are_refused_or_overruled() {
+fn b4_wrong_clock_is_rejected_unless_a_fence_floor_is_given() {
     assert_eq!(queue().rebase(at(THEN - 1)).unwrap_err(), RebaseError::ClockBehind(1));
     assert_eq!(queue().rebase(at(THEN * 3)).unwrap_err(), RebaseError::TooHigh);
     let above = |fence, now| Rebase { fences_above: Some(fence), ..at(now) };
@@ -176,7 +176,7 @@ fn b4_wrong_clocks_are_refused_or_overruled() {
 }
 
 #[test]
-fn b5_job_that_ran_waits_for_the_same_attempt_and_its_worker_is_gone() {
+fn b5_restore_requeues_running_jobs_and_drops_workers() {
     let (machine, rebased) = queue().rebase(at(THEN + 1000)).unwrap();
     let job = machine.view(RUNNING).unwrap();
     assert_eq!((job.status, job.attempt), (Status::Pending, 1));
@@ -185,7 +185,7 @@ fn b5_job_that_ran_waits_for_the_same_attempt_and_its_worker_is_gone() {
 }
 
 #[test]
-fn b7_clock_goes_on_from_now_and_queues_can_begin_paused() {
+fn b7_restore_advances_the_clock_and_can_pause_queues() {
     let pausing = Rebase { pause: true, ..at(THEN + DAY) };
     let (machine, rebased) = queue().rebase(pausing).unwrap();
     assert_eq!(machine.now(), pausing.now);
@@ -200,7 +200,7 @@ fn b7_clock_goes_on_from_now_and_queues_can_begin_paused() {
 }
 
 #[test]
-fn b2_m15_a_cut_at_any_call_leaves_the_old_directory_or_leads_to_the_new_one() {
+fn b2_m15_crash_during_restore_leaves_the_old_or_new_directory() {
     let [old, new] = [THEN, THEN + 1000].map(|now| queue().rebase(at(now)).unwrap().0);
     let found = |disk: &Memory, machine: &Machine| {
         new_cluster::stage(disk, &head(), machine.clone(), NodeId(1), "127.0.0.1:1")?;

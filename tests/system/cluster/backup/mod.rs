@@ -45,7 +45,7 @@ fn names(dir: impl AsRef<Path>) -> Vec<String> {
 }
 
 #[track_caller]
-fn ends(output: &Output, code: i32, words: &str) {
+fn assert_exit(output: &Output, code: i32, words: &str) {
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.code() == Some(code) && told.contains(words),
@@ -78,9 +78,9 @@ fn gauge(cluster: &Cluster, name: &str) -> u64 {
 }
 
 /// The only node of a new cluster, listening at the address of an old node.
-struct Alone(Child);
+struct SingleNode(Child);
 
-impl Alone {
+impl SingleNode {
     fn start(cluster: &Cluster, id: usize, data: &str) -> Self {
         let (addr, mut node) = (cluster.addr(id), Command::new(raftq_binary()));
         node.args(["node", "--id", &id.to_string(), "--listen", addr, "--data", data]);
@@ -91,7 +91,7 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for SingleNode {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -99,13 +99,13 @@ impl Drop for Alone {
 }
 
 #[test]
-fn b2_b3_b6_b8_restore_is_a_new_cluster_with_all_that_was_acknowledged() {
+fn b2_b3_b6_b8_restore_creates_a_new_cluster_with_all_acknowledged_jobs() {
     let mut cluster = Cluster::start("restore", 3, &[]);
     let [file, data] = ["backup", "restored"].map(|name| path(&cluster, name));
     let old_client = client(cluster.addr(2));
     let large = old_client.submit(Job::payload("mail", vec![7; 300_000])).unwrap().id;
     let large_before = old_client.get(large).unwrap();
-    ends(&cluster.raftq(&["submit", "--wait", "--", "false"]), 8, "");
+    assert_exit(&cluster.raftq(&["submit", "--wait", "--", "false"]), 8, "");
     cluster.ok(&["queue", "limit", "mail", "3"]);
     cluster.ok(&["cron", "add", "tidy", "@every 100h", "--", "true"]);
     cluster.ok(&["token", "add", "alice"]);
@@ -140,13 +140,13 @@ fn b2_b3_b6_b8_restore_is_a_new_cluster_with_all_that_was_acknowledged() {
             &addr,
         ])
     };
-    ends(&restore(&path(&cluster, "node2")), 1, "not empty");
-    ends(&restore(&data), 0, "alice");
-    ends(&restore(&data), 1, "not empty");
+    assert_exit(&restore(&path(&cluster, "node2")), 1, "not empty");
+    assert_exit(&restore(&data), 0, "alice");
+    assert_exit(&restore(&data), 1, "not empty");
     cluster.ok(&["doctor", "--data", &data]);
     fs::remove_file(&file).unwrap();
     (1..=3).for_each(|id| cluster.kill(id));
-    let _node = Alone::start(&cluster, 2, &data);
+    let _node = SingleNode::start(&cluster, 2, &data);
 
     let status = until("a status", || cluster.status());
     assert_ne!(status["cluster_id"], saved["cluster_id"]);
@@ -155,13 +155,13 @@ fn b2_b3_b6_b8_restore_is_a_new_cluster_with_all_that_was_acknowledged() {
     assert_eq!(all(&cluster), before);
     assert_eq!(client(&addr).get(large).unwrap(), large_before);
     assert_eq!(submit(&cluster, "--queue mail --unique key --payload y"), unique);
-    ends(&cluster.raftq(&["get", &late]), 3, "");
+    assert_exit(&cluster.raftq(&["get", &late]), 3, "");
 
     let old_index = saved["index"].to_string();
     let get = |path: String| cluster.text(2, &format!("GET {path} HTTP/1.0\r\n\r\n"));
     assert!(get(format!("/api/v1/events?after={old_index}.0")).starts_with("HTTP/1.0 410"));
-    ends(&cluster.raftq(&["list", "--at-index", &old_index]), 1, "");
-    ends(&cluster.raftq(&["list", "--min-index", &old_index]), 1, "predates a restore");
+    assert_exit(&cluster.raftq(&["list", "--at-index", &old_index]), 1, "");
+    assert_exit(&cluster.raftq(&["list", "--min-index", &old_index]), 1, "predates a restore");
     cluster.ok(&["list", "--min-index", &status["commit_index"].to_string()]);
 
     let (job, fence) = run_job(&cluster);
@@ -180,13 +180,13 @@ fn b5_client_of_the_old_cluster_is_rejected() {
     cluster.ok(&["backup", "save", &file]);
     cluster.kill(1);
     cluster.ok(&["backup", "restore", &file, "--data", &data, "--advertise", cluster.addr(1)]);
-    let _node = Alone::start(&cluster, 1, &data);
+    let _node = SingleNode::start(&cluster, 1, &data);
     let why = old.get(job).unwrap_err().to_string();
     assert!(why.contains("belongs to cluster"), "{why}");
 }
 
 #[test]
-fn b1_only_a_whole_backup_replaces_the_file() {
+fn b1_only_a_complete_backup_replaces_the_file() {
     let cluster = Cluster::start("whole", 1, &NO_SLOTS);
     let file = path(&cluster, "backup");
     let partial = format!("{file}.partial");
@@ -206,8 +206,8 @@ fn b1_only_a_whole_backup_replaces_the_file() {
         }
     });
     let save = |to| cluster.raftq(&["backup", "save", to, "--addrs", &addr, "--timeout", "4s"]);
-    ends(&save(&file), 4, "truncated");
-    ends(&save("-"), 1, "incomplete");
+    assert_exit(&save(&file), 4, "truncated");
+    assert_exit(&save("-"), 1, "incomplete");
     assert_eq!(fs::read(&file).unwrap(), good);
     assert!(!Path::new(&partial).exists());
     cluster.ok(&["backup", "save", &file, "--addrs", &format!("{addr},{}", cluster.addr(1))]);
@@ -215,14 +215,14 @@ fn b1_only_a_whole_backup_replaces_the_file() {
     // The file on disk differs from the data that was received.
     let mut writing = backup::file::BackupFile::create(Path::new(&file)).unwrap();
     writing.write_all(&good).unwrap();
-    ends(&cluster.raftq(&["backup", "save", &file]), 1, "another process");
+    assert_exit(&cluster.raftq(&["backup", "save", &file]), 1, "another process");
     fs::write(&partial, &good[..50]).unwrap();
     assert!(writing.finish().is_err());
     cluster.ok(&["backup", "inspect", &file]);
 }
 
 #[test]
-fn save_is_for_admins_and_works_over_tls_into_a_pipe() {
+fn save_needs_the_admin_role_and_works_over_tls_to_stdout() {
     let cluster = Cluster::start_encrypted("tls", 1, &NO_SLOTS);
     submit(&cluster, "--queue mail --payload x");
     let save_as = |role| {
@@ -231,14 +231,14 @@ fn save_is_for_admins_and_works_over_tls_into_a_pipe() {
         save.env("RAFTQ_TOKEN", cluster.ok(&["token", "add", role, "--role", role]));
         save.env("RAFTQ_CA", cluster.tls().join("ca.crt")).output().unwrap()
     };
-    ends(&save_as("reader"), 7, "requires the admin role");
+    assert_exit(&save_as("reader"), 7, "requires the admin role");
     let saved = save_as("admin");
-    ends(&saved, 0, "verified");
+    assert_exit(&saved, 0, "verified");
     assert_eq!(backup::copy(&mut &*saved.stdout, &mut std::io::sink()).unwrap().head.jobs, 1);
 }
 
 #[test]
-fn payloads_outlive_their_log_while_a_slow_reader_saves_them() {
+fn slow_backup_keeps_payloads_readable_after_log_release() {
     const JOBS: u8 = 24;
     let flags =
         ["--slots", "0", "--log-keep", "1MiB", "--segment", "4MiB", "--snapshot-at", "28MiB"];
@@ -259,7 +259,7 @@ fn payloads_outlive_their_log_while_a_slow_reader_saves_them() {
 }
 
 #[test]
-fn scheduled_backups_keep_the_newest_and_count_only_deliveries() {
+fn scheduled_backups_keep_the_newest_and_count_only_successful_uploads() {
     let mut cluster = Cluster::start("timetable", 1, &NO_SLOTS);
     let [dir, remote] = ["backups", "remote"].map(|name| path(&cluster, name));
     fs::create_dir(&dir).unwrap();
@@ -307,7 +307,7 @@ fn scheduled_backups_keep_the_newest_and_count_only_deliveries() {
 }
 
 #[test]
-fn m15_best_survivor_becomes_a_cluster_that_old_members_cannot_join() {
+fn m15_recovered_survivor_forms_a_cluster_that_old_members_cannot_join() {
     let mut cluster = Cluster::start("recover", 5, &NO_SLOTS);
     let [behind, best, third, file] =
         ["node1", "node2", "node3", "backup"].map(|it| path(&cluster, it));
@@ -321,34 +321,38 @@ fn m15_best_survivor_becomes_a_cluster_that_old_members_cannot_join() {
     let before = client(cluster.addr(2)).get(large).unwrap();
     cluster.ok(&["backup", "save", &file, "--addrs", cluster.addr(2)]);
     let recover = ["recover", &behind, &best, "--confirm", &old_id];
-    ends(&cluster.raftq(&recover), 1, "in use");
+    assert_exit(&cluster.raftq(&recover), 1, "in use");
     cluster.wait_durable(2);
     cluster.kill(2);
     // No survivor will have this entry.
     let lost = cluster.json(&["submit", "--queue", "mail", "--payload", "x"]);
     let lost_fences = (lost["index"].as_u64().unwrap() + 1) * 4096;
     (4..=5).for_each(|id| cluster.kill(id));
-    ends(&cluster.raftq(&["backup", "save", &file, "--timeout", "300ms"]), 4, "--stale");
+    assert_exit(&cluster.raftq(&["backup", "save", &file, "--timeout", "300ms"]), 4, "--stale");
     assert_eq!(cluster.json(&["backup", "save", &file, "--stale"])["is_stale"], true);
-    ends(&cluster.raftq(&recover), 1, "node 3 still responds");
+    assert_exit(&cluster.raftq(&recover), 1, "node 3 still responds");
     cluster.kill(3);
 
     let untouched = [names(&behind), names(&best)];
-    ends(&cluster.raftq(&["recover", &behind, &best, &third]), 1, "no recovery is needed");
-    ends(&cluster.raftq(&["recover", &best, "--confirm", &"1".repeat(32)]), 2, "not the id");
-    ends(&cluster.raftq(&["recover", &best]), 2, "Acknowledged jobs may be missing");
+    assert_exit(&cluster.raftq(&["recover", &behind, &best, &third]), 1, "no recovery is needed");
+    assert_exit(&cluster.raftq(&["recover", &best, "--confirm", &"1".repeat(32)]), 2, "not the id");
+    assert_exit(&cluster.raftq(&["recover", &best]), 2, "Acknowledged jobs may be missing");
     let shown = cluster.ok(&["recover", &behind, &best, "--dry-run", "--json"]);
     let shown: Vec<Value> = shown.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     assert_eq!([&shown[0]["node"], &shown[0]["jobs"], &shown[1]["jobs"]], [2, 1, 0]);
     assert_eq!([names(&behind), names(&best)], untouched);
     let typed = format!("{old_id}\n");
-    ends(&cluster.raftq_in(&["recover", &behind, &best], typed.as_bytes()), 0, "new cluster");
+    assert_exit(
+        &cluster.raftq_in(&["recover", &behind, &best], typed.as_bytes()),
+        0,
+        "new cluster",
+    );
     assert_eq!(names(&behind), untouched[0]);
     cluster.ok(&["doctor", "--data", &format!("{best}/before-recovery-1")]);
-    ends(&cluster.raftq(&recover), 1, "already been recovered");
-    ends(&cluster.raftq(&["recover", &best]), 1, "no recovery is needed");
+    assert_exit(&cluster.raftq(&recover), 1, "already been recovered");
+    assert_exit(&cluster.raftq(&["recover", &best]), 1, "no recovery is needed");
 
-    let _node = Alone::start(&cluster, 2, &best);
+    let _node = SingleNode::start(&cluster, 2, &best);
     assert_eq!(client(cluster.addr(2)).get(large).unwrap(), before);
     assert!(run_job(&cluster).1 > lost_fences.max(1 << 53));
     cluster.spawn(1);

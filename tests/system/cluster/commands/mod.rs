@@ -12,13 +12,15 @@ use raftq::jobs::job::{JobView, OUTPUT_BYTES_MAX, Status};
 use serde_json::{Value, json};
 
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{Cluster, PATIENCE, until, write_executable};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until, write_executable};
 use crate::support::http;
-use crate::support::shell::{Said, ok, said, shell};
+use crate::support::shell::{ExitAndOutput, exit_and_output, ok, shell};
 
 /// Runs a script as a job, and waits for it.
-fn run(cluster: &Cluster, flags: &[&str], script: &str) -> Said {
-    said(cluster.raftq(&[&["submit", "--wait"], flags, &["--", "sh", "-c", script]].concat()))
+fn run(cluster: &Cluster, flags: &[&str], script: &str) -> ExitAndOutput {
+    exit_and_output(
+        cluster.raftq(&[&["submit", "--wait"], flags, &["--", "sh", "-c", script]].concat()),
+    )
 }
 
 /// Like `run`, but returns the job's id and the JSON of its record.
@@ -28,10 +30,10 @@ fn ended(cluster: &Cluster, script: &str) -> (String, Value) {
     (id.into(), cluster.json(&["get", id]))
 }
 
-fn by_library(cluster: &Cluster, job: Job) -> JobView {
+fn run_with_library(cluster: &Cluster, job: Job) -> JobView {
     let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let id = client.submit(job).unwrap().id;
-    let job = client.wait(&[id], Some(PATIENCE)).unwrap().remove(0).unwrap();
+    let job = client.wait(&[id], Some(WAIT_TIMEOUT)).unwrap().remove(0).unwrap();
     assert_eq!(client.partial_result(id).unwrap(), job.stdout());
     assert_eq!(client.result(id).ok(), (!job.is_stdout_cut()).then(|| job.stdout()));
     job
@@ -46,9 +48,9 @@ fn write_script(cluster: &Cluster, name: &str, text: &str) {
 }
 
 /// A process that is killed on drop.
-struct Own(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Own {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -56,28 +58,26 @@ impl Drop for Own {
 }
 
 /// Restarts node 1 from a shell that first runs `before` in the cluster's directory.
-fn restart_from_a_shell(cluster: &mut Cluster, before: &str, flags: &[&str]) -> Own {
+fn restart_from_a_shell(cluster: &mut Cluster, before: &str, flags: &[&str]) -> KillOnDrop {
     cluster.stop(1);
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!(r#"{before}; exec "$0" "$@""#), raftq_binary()]);
     shell.args(cluster.node_command(1).get_args()).args(flags).current_dir(cluster.dir());
-    let node = Own(shell
-        .env("XDG_CONFIG_HOME", cluster.settings())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap());
-    cluster.wait_whole();
+    let node = KillOnDrop(
+        shell.env("XDG_CONFIG_HOME", cluster.settings()).stderr(Stdio::null()).spawn().unwrap(),
+    );
+    cluster.wait_connected();
     node
 }
 
 #[test]
-fn streams_are_apart_for_results_and_together_for_readers() {
+fn results_separate_stdout_and_stderr_and_logs_interleave_them() {
     let cluster = Cluster::start("streams", 1, &[]);
     assert_eq!(run(&cluster, &[], "echo warning >&2; echo 1"), ok("1\n", "warning\n"));
     let script = "echo a; echo b > /dev/stderr; echo c > /dev/stdout";
     let (id, job) = ended(&cluster, script);
     assert_eq!((&job["output"], &job["stdout"]), (&json!("a\nb\nc\n"), &json!("a\nc\n")));
-    assert_eq!(said(cluster.raftq(&["result", &id])), ok("a\nc\n", ""));
+    assert_eq!(exit_and_output(cluster.raftq(&["result", &id])), ok("a\nc\n", ""));
     assert_eq!(cluster.ok(&["logs", &id]), "a\nb\nc\n");
     assert!(cluster.ok(&["get", &id]).ends_with("output:\n  a\n  b\n  c\n"));
     assert_eq!(
@@ -90,12 +90,12 @@ fn streams_are_apart_for_results_and_together_for_readers() {
     );
     let lines = format!("{}\n", json!({"command": ["sh", "-c", script]})).repeat(2);
     let batch = cluster.raftq_in(&["submit", "--wait", "--batch", "-"], lines.as_bytes());
-    assert_eq!(said(batch), ok("a\nc\na\nc\n", "b\nb\n"));
+    assert_eq!(exit_and_output(batch), ok("a\nc\na\nc\n", "b\nb\n"));
     assert_eq!(run(&cluster, &[], "exec >&-; echo alone >&2"), ok("", "alone\n"));
 }
 
 #[test]
-fn thousands_of_writes_end_up_in_their_streams_and_none_is_lost() {
+fn thousands_of_writes_reach_the_right_stream() {
     let cluster = Cluster::start("order", 1, &[]);
     let mut rng = fastrand::Rng::with_seed(12);
     for _ in 0..10 {
@@ -106,18 +106,18 @@ fn thousands_of_writes_end_up_in_their_streams_and_none_is_lost() {
             results.extend((!is_error).then(|| format!("{number}\n")));
             errors.extend(is_error.then(|| format!("{number}\n")));
         }
-        let job = by_library(&cluster, Job::command(["sh", "-c", &script]));
+        let job = run_with_library(&cluster, Job::command(["sh", "-c", &script]));
         assert!(job.stdout() == results && job.stderr() == errors, "{job:?}");
     }
-    let job = by_library(&cluster, Job::command(["sh", "-c", "seq 2000000; echo last >&2"]));
+    let job = run_with_library(&cluster, Job::command(["sh", "-c", "seq 2000000; echo last >&2"]));
     assert!(job.output.ends_with(b"\n2000000\nlast\n"), "a flood is read before what follows it");
     // Like Node.js, this command exits instead of waiting when the pipe is full.
     let hasty = "dd if=/dev/zero bs=8 count=2000 oflag=nonblock status=none";
-    assert_eq!(by_library(&cluster, Job::command(["sh", "-c", hasty])).output.len(), 16_000);
+    assert_eq!(run_with_library(&cluster, Job::command(["sh", "-c", hasty])).output.len(), 16_000);
 }
 
 #[test]
-fn bytes_that_are_no_text_are_exact_in_json() {
+fn binary_output_is_base64_in_json() {
     let cluster = Cluster::start("bytes", 1, &[]);
     let (id, job) = ended(&cluster, r"printf 'caf\351'; printf ! >&2");
     assert_eq!(
@@ -132,7 +132,7 @@ fn bytes_that_are_no_text_are_exact_in_json() {
 fn long_output_keeps_its_beginning_and_its_end() {
     let cluster = Cluster::start("long", 1, &[]);
     let (id, _) = ended(&cluster, "seq 5000");
-    let (_, stdout, _) = said(cluster.raftq(&["result", "--partial", &id]));
+    let (_, stdout, _) = exit_and_output(cluster.raftq(&["result", "--partial", &id]));
     let numbers: Vec<u32> = stdout.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!((numbers[0], numbers[numbers.len() - 1]), (1, 5000));
     assert_eq!(numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]).count(), 1);
@@ -142,11 +142,11 @@ fn long_output_keeps_its_beginning_and_its_end() {
 
     let (id, job) = ended(&cluster, "seq 50000 >&2; echo 42; seq 50000 >&2");
     assert_eq!((&job["output_cut"], job.get("stdout_cut")), (&json!(true), None));
-    assert_eq!(said(cluster.raftq(&["result", &id])), ok("42\n", ""));
+    assert_eq!(exit_and_output(cluster.raftq(&["result", &id])), ok("42\n", ""));
 }
 
 #[test]
-fn progress_bars_and_colours_read_as_on_a_terminal() {
+fn progress_bars_and_colours_render_as_on_a_terminal() {
     let cluster = Cluster::start("terminal", 1, &[]);
     let (_, job) = ended(&cluster, r"echo settings; seq 99999 | tr '\n' '\r' >&2; echo done >&2");
     assert_eq!(job["output"], "settings\ndone\n");
@@ -172,7 +172,7 @@ fn environment_is_the_same_whoever_started_the_node() {
 }
 
 #[test]
-fn node_adds_variables_sets_the_directory_or_lets_commands_inherit() {
+fn node_flags_control_the_command_environment_and_directory() {
     let script = "pwd -P; echo $A,$B,$C";
     let chosen = ["--command-dir", "node1", "--command-env", "A", "--command-env", "C=node"];
     for (flags, expected) in
@@ -185,7 +185,7 @@ fn node_adds_variables_sets_the_directory_or_lets_commands_inherit() {
 }
 
 #[test]
-fn options_work_by_every_way_to_submit() {
+fn options_work_through_every_submit_interface() {
     let cluster = Cluster::start("options", 1, &[]);
     write_script(&cluster, "job", "#!/bin/sh\necho $A $B $(cat); exit 1\n");
     fs::write(cluster.dir().join("input"), "in").unwrap();
@@ -200,7 +200,7 @@ fn options_work_by_every_way_to_submit() {
         assert_eq!(shell(&cluster, &line), ok(expected, ""), "{line}");
     }
     let job = Job::command(["./job"]).chdir(dir(&cluster)).env("A", "a").env("B", "b=c");
-    assert_eq!(by_library(&cluster, job.ok_codes([1]).stdin("in")).output, expected);
+    assert_eq!(run_with_library(&cluster, job.ok_codes([1]).stdin("in")).output, expected);
 
     assert_eq!(
         shell(&cluster, &format!(r#"A=a raftq cron add c @yearly {flags} --stdin input -- ./job"#))
@@ -222,7 +222,7 @@ fn options_work_by_every_way_to_submit() {
 }
 
 #[test]
-fn options_out_of_bounds_are_refused_with_a_remedy() {
+fn out_of_range_options_are_rejected_with_a_hint() {
     let cluster = Cluster::start("bounds", 1, &[]);
     for (flags, remedy) in [
         ("--env NOT_SET_ANYWHERE -- true", "export it"),
@@ -246,14 +246,14 @@ fn options_out_of_bounds_are_refused_with_a_remedy() {
         assert_eq!(http::call(cluster.addr(1), "POST", "jobs", &asked).status, 400);
     }
     let full = Job::command(["wc", "-c"]).stdin(vec![0; STDIN_BYTES_MAX]);
-    assert_eq!(by_library(&cluster, full).output, "65536\n");
+    assert_eq!(run_with_library(&cluster, full).output, "65536\n");
     assert_eq!(run(&cluster, &["--ok-codes", "0,1"], "exit 2").0, 8);
     assert_eq!(run(&cluster, &["--ok-codes", "1"], "true").0, 8);
     assert_eq!(run(&cluster, &["--ok-codes", "75"], "exit 75").0, 0);
 }
 
 #[test]
-fn command_that_times_out_has_the_time_it_asked_for_to_clean_up() {
+fn timed_out_command_gets_kill_after_to_clean_up() {
     let cluster = Cluster::start("kill after", 1, &[]);
     let script = "trap 'sleep 6; echo tidy; exit' TERM; sleep 60 & wait";
     let (code, stdout, stderr) =
@@ -262,7 +262,7 @@ fn command_that_times_out_has_the_time_it_asked_for_to_clean_up() {
 }
 
 #[test]
-fn command_that_is_cancelled_has_the_time_it_asked_for_to_clean_up() {
+fn cancelled_command_gets_kill_after_to_clean_up() {
     let cluster = Cluster::start("cancel", 1, &[]);
     let script = "trap 'sleep 6; rm lock; exit' TERM; sleep 60 & touch lock; wait";
     let id = cluster.ok(&[
@@ -283,7 +283,7 @@ fn command_that_is_cancelled_has_the_time_it_asked_for_to_clean_up() {
 }
 
 #[test]
-fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
+fn exec_worker_keeps_its_environment_and_separates_streams() {
     let cluster = Cluster::start("exec", 1, &["--slots", "0"]);
     write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2; exit 3\n");
     let mut worker = Command::new(raftq_binary());
@@ -292,8 +292,9 @@ fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
         .env("GREETING", "hello")
         .env("RAFTQ_COMMAND_DIR", "/")
         .env("XDG_CONFIG_HOME", cluster.settings());
-    let _worker = Own(worker.current_dir(cluster.dir()).stderr(Stdio::null()).spawn().unwrap());
-    let job = by_library(&cluster, Job::payload("q", "you").ok_codes([3]));
+    let _worker =
+        KillOnDrop(worker.current_dir(cluster.dir()).stderr(Stdio::null()).spawn().unwrap());
+    let job = run_with_library(&cluster, Job::payload("q", "you").ok_codes([3]));
     assert_eq!(
         (job.status, job.stdout(), job.stderr()),
         (Status::Completed, "hello you\n".into(), "warning\n".into())
@@ -322,7 +323,7 @@ fn spawn_failure_reports_its_cause() {
 }
 
 #[test]
-fn command_has_the_limits_that_its_node_found_and_no_stray_descriptor() {
+fn command_inherits_original_limits_and_no_stray_descriptors() {
     let mut cluster = Cluster::start("limits", 1, &[]);
     let _node = restart_from_a_shell(&mut cluster, "ulimit -Sn 300; ulimit -Hn 1000", &[]);
     assert_eq!(run(&cluster, &[], "ulimit -Sn; ulimit -Hn"), ok("300\n1000\n", ""));
@@ -346,7 +347,7 @@ fn interruptions_are_counted_reported_and_limited() {
         });
         cluster.stop(1);
         cluster.spawn(1);
-        cluster.wait_whole();
+        cluster.wait_connected();
         until("it is counted", || {
             running
                 .iter()

@@ -5,7 +5,7 @@ use std::fs;
 use raftq::client::job::Job;
 use serde_json::{Value, json};
 
-use super::{by_library, http, ok, run, shell};
+use super::{http, ok, run, run_with_library, shell};
 use crate::support::harness::{Cluster, until};
 
 const ONE: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
@@ -26,7 +26,7 @@ fn fails(cluster: &Cluster, line: &str, code: i32, why: &str) {
 }
 
 #[test]
-fn corrected_job_replaces_the_waiting_one_by_every_way_in() {
+fn replace_works_through_every_submit_interface() {
     let cluster = two_waiting("replace");
     assert!(shell(&cluster, "raftq submit --unique one -- echo right").2.contains("--replace"));
     fails(&cluster, "raftq submit --replace -- true", 2, "`unique`");
@@ -39,12 +39,12 @@ fn corrected_job_replaces_the_waiting_one_by_every_way_in() {
     let asked = json!({ "command": ["b"], "unique": "two", "in": "1h", "replace": true });
     assert_eq!(http::call(cluster.addr(1), "POST", "jobs", &asked).status, 201);
     let job = Job::command(["echo", "last"]).unique("two".parse().unwrap()).replace();
-    assert_eq!(by_library(&cluster, job).stdout(), "last\n");
+    assert_eq!(run_with_library(&cluster, job).stdout(), "last\n");
     assert_eq!(cluster.ok(&["list", "--json"]).matches("replaced by job").count(), 4);
 }
 
 #[test]
-fn part_of_an_id_finds_a_job_and_cancels_none_by_chance() {
+fn partial_id_finds_a_job_but_cancel_needs_a_safe_match() {
     let cluster = two_waiting("parts of ids");
     for typed in ["E5F6", "0192f3a0-7c6e", &format!("{ONE}\r")] {
         assert_eq!(cluster.json(&["get", typed])["id"], ONE);
@@ -83,7 +83,7 @@ fn ids_come_from_files_and_pipes() {
 }
 
 #[test]
-fn rows_and_lines_run_and_an_endless_batch_is_refused() {
+fn csv_rows_and_lines_run_and_an_endless_batch_is_rejected() {
     let cluster = Cluster::start("tables", 1, &[]);
     fs::write(cluster.dir().join("t.csv"), "name,dir\n$(echo x); 'a  b',/\n*,/usr\n").unwrap();
     let line = r#"raftq submit --wait --csv t.csv --unique {name} --chdir {dir} --env D={dir} -- sh -c 'echo "$1" $PWD $D' sh {name}"#;

@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 
 use super::{start, submit};
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{PATIENCE, scratch};
+use crate::support::harness::{WAIT_TIMEOUT, scratch};
 use crate::support::net_client::{Client, exchange, job, raft_heartbeat};
 use crate::support::net_node::{Files, LONG, Node, Plan};
 use crate::support::ports::{free_addr, free_range};
@@ -73,7 +73,7 @@ fn repository_has_the_prescribed_top_level() {
 
 /// An "async-std peer-to-peer node". A second reactor would need a second epoll instance.
 #[test]
-fn node_has_only_the_reactor_of_async_std() {
+fn node_runs_only_one_reactor() {
     let (cluster, client) = start("card reactor", 1);
     submit(&client);
     let files = entries(format!("/proc/{}/fd", cluster.pid(1))).flat_map(fs::read_link);
@@ -113,7 +113,7 @@ fn proposals_pass_through_a_crossbeam_channel_of_256() {
 
 /// "A dedicated Raft thread."
 #[test]
-fn only_the_raft_thread_runs_turns() {
+fn only_the_raft_thread_drives_the_replica() {
     assert_eq!(files_with("src/node", "replica.turn("), [Path::new("src/node/raft_thread/mod.rs")]);
     let (cluster, client) = start("card raft thread", 3);
     for in_flight in [1; 10].into_iter().chain([64; 3]) {
@@ -185,7 +185,7 @@ fn script_starts_five_nodes_for_the_library_and_netcat() {
     let started = cluster.run("5");
     assert!(started.status.success(), "{started:?}");
     let addr = format!("127.0.0.1:{}", cluster.port);
-    let client = blocking::Client::builder().seeds([addr.as_str()]).request_timeout(PATIENCE);
+    let client = blocking::Client::builder().seeds([addr.as_str()]).request_timeout(WAIT_TIMEOUT);
     let client = client.build().unwrap();
     submit(&client);
     assert_eq!(client.cluster_status().unwrap().nodes.len(), 5);

@@ -25,13 +25,13 @@ use raftq::wire::reads::Consistency;
 use tokio_util::codec::Decoder;
 
 use crate::support::binary::raftq_binary;
-use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::support::net_client::payload;
-use crate::support::raw::{Guest, encoded};
+use crate::support::raw::{RawConnection, encoded};
 
 fn start(name: &str, nodes: usize) -> (Cluster, Client) {
     let cluster = Cluster::start_exactly(name, nodes, &[], false);
-    let client = Client::builder().seeds(cluster.addrs().split(',')).request_timeout(PATIENCE);
+    let client = Client::builder().seeds(cluster.addrs().split(',')).request_timeout(WAIT_TIMEOUT);
     (cluster, client.build().unwrap())
 }
 
@@ -44,14 +44,14 @@ fn others(cluster: &Cluster, node: usize) -> Vec<usize> {
     cluster.ids().into_iter().filter(|id| *id != node).collect()
 }
 
-fn send(guest: &mut Guest, requests: impl IntoIterator<Item = Request>) {
+fn send(guest: &mut RawConnection, requests: impl IntoIterator<Item = Request>) {
     let frames = (1..).zip(requests).map(|(corr, request)| encoded(&request.to_frame(corr)));
     guest.stream.write_all(&frames.collect::<Vec<_>>().concat()).unwrap();
 }
 
 /// Sends one request to one node, without retries or redirections.
 fn ask(cluster: &Cluster, node: usize, request: Request) -> Reply {
-    let mut guest = Guest::client(cluster.addr(node));
+    let mut guest = RawConnection::client(cluster.addr(node));
     send(&mut guest, [request]);
     guest.reply().expect("a response").1
 }
@@ -85,7 +85,7 @@ struct Listener {
 
 impl Listener {
     fn replace(cluster: &mut Cluster, node: usize) -> Self {
-        let welcome = Guest::client(cluster.addr(node)).welcome;
+        let welcome = RawConnection::client(cluster.addr(node)).welcome;
         cluster.kill(node);
         let socket = TcpListener::bind(cluster.addr(node)).unwrap();
         socket.set_nonblocking(true).unwrap();
@@ -136,7 +136,7 @@ impl Listener {
 
 /// "Election timeout: 150-300ms (randomized). Heartbeat interval: 50ms." A tick is 10 ms.
 #[test]
-fn heartbeats_and_election_timeouts_have_their_intervals() {
+fn heartbeat_and_election_intervals_match_the_specification() {
     let (mut cluster, _) = start("spec timing", 3);
     let leader = cluster.leader();
     let mut listener = Listener::replace(&mut cluster, leader % 3 + 1);
@@ -182,7 +182,7 @@ fn node_is_alive_for_3_s_after_its_last_response() {
         nodes.iter().all(|node| node.is_alive == (node.id != NodeId(silent as u64))).then_some(())
     });
     cluster.spawn(silent);
-    cluster.wait_whole();
+    cluster.wait_connected();
 }
 
 /// "Client sends command to leader", which replicates it, and it is "applied to state machine".
@@ -209,8 +209,8 @@ fn leader_takes_a_submit_and_every_node_applies_it() {
 /// one or stepped down before all were sent.
 fn submit_without_quorum(cluster: &Cluster, connections: u32, each: u32) -> Option<()> {
     let leader = cluster.leader();
-    let connect = |_| Guest::client(cluster.addr(leader));
-    let mut guests: Vec<Guest> = (0..connections).map(connect).collect();
+    let connect = |_| RawConnection::client(cluster.addr(leader));
+    let mut guests: Vec<RawConnection> = (0..connections).map(connect).collect();
     let signal = |name| others(cluster, leader).into_iter().for_each(|id| cluster.signal(id, name));
     signal("STOP");
     let began = Instant::now();
@@ -220,8 +220,8 @@ fn submit_without_quorum(cluster: &Cluster, connections: u32, each: u32) -> Opti
         send(guest, submits.chain([Request::Ping]));
     }
     let code = |reply| if let Reply::Refused(refusal) = reply { Some(refusal.code) } else { None };
-    let next = |guest: &mut Guest| guest.reply().expect("a response").1;
-    let immediate = |guest: &mut Guest| -> Vec<Option<Code>> {
+    let next = |guest: &mut RawConnection| guest.reply().expect("a response").1;
+    let immediate = |guest: &mut RawConnection| -> Vec<Option<Code>> {
         std::iter::repeat_with(|| next(guest))
             .take_while(|it| *it != Reply::Pong)
             .map(code)
@@ -274,7 +274,7 @@ fn wait_for_done(cluster: &Cluster) -> [String; 4] {
 /// The table of commands, and "`AssignJob` is proposed by the leader's scheduler loop after it
 /// selects the least-loaded live worker", so that "every follower applies the same assignment".
 #[test]
-fn commands_assign_jobs_to_the_least_loaded_workers_and_finish_them() {
+fn jobs_go_to_the_least_loaded_workers_through_logged_commands() {
     let (cluster, client) = start("spec commands", 3);
     let run = |_| {
         let id = client.submit(Job::command(wait_for_done(&cluster))).unwrap().id;
@@ -338,7 +338,7 @@ fn log_is_compacted_after_1000_entries_and_a_follower_far_behind_gets_the_snapsh
         until("at most 1000 entries in memory", || is_bounded().then_some(()));
     }
     cluster.spawn(behind);
-    cluster.wait_whole();
+    cluster.wait_connected();
     cluster.wait_digests(1000);
     assert!(raft_value(&cluster, behind, "snapshots_received") > 0);
     wait_status(&cluster, behind, first, Status::Pending);
@@ -434,7 +434,7 @@ fn freeze_leader(cluster: &Cluster, client: &Client, ids: &[JobId]) -> Option<()
     let was_prompt = began.elapsed() < Duration::from_secs(1);
     std::thread::sleep(Duration::from_millis(4500).saturating_sub(began.elapsed()));
     cluster.signal(leader, "CONT");
-    cluster.wait_whole();
+    cluster.wait_connected();
     for job in before.iter().filter(|_| was_prompt) {
         let now = client.get(job.id).unwrap();
         assert_eq!((now.status, now.fence), (Status::Running, job.fence), "{:?}", job.worker);
@@ -443,7 +443,7 @@ fn freeze_leader(cluster: &Cluster, client: &Client, ids: &[JobId]) -> Option<()
 }
 
 #[test]
-fn frozen_leader_costs_no_other_worker_its_jobs() {
+fn frozen_leader_causes_no_job_loss_on_other_workers() {
     let (cluster, client) = start("spec frozen leader", 3);
     let mut ids = Vec::new();
     // Each worker contacts a different node first.
