@@ -315,6 +315,17 @@ impl Command {
         }
     }
 
+    /// Returns the callback of the batch that this command closes.
+    #[cfg(feature = "server")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other command closes a batch")]
+    pub(crate) fn closed_batch(&self) -> Option<JobId> {
+        match self {
+            Self::CloseBatch(callback) => Some(*callback),
+            Self::By(_, command) => command.closed_batch(),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_submit(&self) -> bool {
         matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_))
     }

@@ -566,9 +566,7 @@ impl<W> Replica<W> {
                 for event in applied.events {
                     self.handle_event(event);
                 }
-                if let Command::CloseBatch(callback) = stamped.command {
-                    closed_batch = Some(callback);
-                }
+                closed_batch = stamped.command.closed_batch();
                 Some(applied.outcome)
             }
         };
