@@ -264,10 +264,14 @@ class Channel(StdChannel):  # type: ignore[misc]
             is_brief = self.transport.broadcaster.buffers_events  # Otherwise both await an outage.
             found = None if is_event else cluster.try_to(route, NOT_ROUTED, is_brief)
             queued = self._publish_copies(message, {it.queue for it in found or ()})
-            return broadcast(EVENTS, {**message, QUEUED: queued} if queued else message, is_event)
+            if queued:  # Its size has been checked, and the list must not count against the limit.
+                return broadcast(EVENTS, {**message, QUEUED: queued}, True)
+            return broadcast(EVENTS, message, is_event)
         bindings, others = self._router.route(cluster, exchange, key, is_task)
         if any(binding.type == "fanout" for binding in bindings):
             broadcast(BROADCASTS, message, False)
+        elif others and not bindings and not is_task:  # 0.5.0 dropped it, and did not raise.
+            self._publish_copies(message, {binding.queue for binding in others}, is_brief=False)
         elif queues := {binding.queue for binding in bindings or others}:
             for queue in sorted(queues):
                 _jobs.publish(cluster, valid_name(queue), message)
@@ -279,15 +283,17 @@ class Channel(StdChannel):  # type: ignore[misc]
                     extra.add(key)
             self._publish_copies(message, extra - queues)
         elif is_event:
-            broadcast(EVENTS, message, True)
+            cluster.try_to(lambda _: broadcast(EVENTS, message, True), "an event is lost", False)
         elif is_task:  # AMQP drops a message without a route, but a task is valuable.
             raise OperationalError(
                 f"no queue is bound to exchange {exchange!r} with routing key {key!r}: "
                 "name the task's queue, or start a worker that consumes it"
             )
 
-    def _publish_copies(self, message: Envelope, queues: set[str]) -> list[str]:
-        """Returns those that got it. The message has another route, which has to keep working."""
+    def _publish_copies(
+        self, message: Envelope, queues: set[str], is_brief: bool = True
+    ) -> list[str]:
+        """Returns those that got it. The publisher may not know them, so a failure only warns."""
 
         def publish(queue: str, cluster: Cluster) -> None:
             _jobs.publish(cluster, valid_name(queue), message)
@@ -296,7 +302,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         queued: list[str] = []
         for queue in sorted(queues):
             loss = f"queue {queue} misses messages"
-            self.transport.cluster.try_to(functools.partial(publish, queue), loss)
+            self.transport.cluster.try_to(functools.partial(publish, queue), loss, is_brief)
         return queued
 
     # Consuming.

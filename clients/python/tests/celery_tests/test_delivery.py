@@ -167,11 +167,41 @@ class Exchanges(Case):
             publish(writing, exchange, name, 1, declare=[queue])
             self.assertEqual(queue(writing).purge(), 1)
 
-    def test_publish_raises_if_its_only_queue_is_forbidden(self):
-        exchange = kombu.Exchange(unique("x"))
-        kombu.Queue(unique("forbidden"), exchange, "k")(self.connect()).declare()
+    def test_only_a_task_raises_if_its_declared_queues_reject_it(self):
         token = self.shop.cli("token", "add", unique("token"), "--queue", "celery.*").strip()
-        self.assertRaises(OperationalError, publish, self.connect(token=token), exchange, "k", 1)
+        task = {"task": "note", "id": str(uuid.uuid4())}
+        for kind, is_temporary in (("direct", False), ("topic", True)):
+            exchange, narrow = kombu.Exchange(unique("x"), kind), self.connect(token=token)
+            for writing, body in ((narrow, 1), (self.connect(), "x" * (1 << 20))):
+                queue = kombu.Queue(unique("q"), exchange, "k", auto_delete=is_temporary)
+                queue(self.connect()).declare()
+                publish(self.connect(self.old, token), exchange, "k", body)
+                with self.assertLogs("raftq", "WARNING") as logs:
+                    publish(writing, exchange, "k", body)
+                self.assertIn(f"queue {queue.name} misses", str(logs.output))
+            with self.assertRaises(OperationalError):
+                publish(narrow, exchange, "k", [[], {}, {}], headers=task)
+
+    def test_persistent_event_without_a_token_for_events_logs_a_warning(self):
+        token = self.shop.cli("token", "add", unique("token"), "--queue", "celery").strip()
+        exchange = kombu.Exchange("celeryev", "topic")
+        publish(self.connect(self.old, token), exchange, "a", 1, delivery_mode=2)
+        with self.assertLogs("raftq", "WARNING"):
+            publish(self.connect(token=token), exchange, "a", 1, delivery_mode=2)
+
+    def test_copy_does_not_lower_the_size_limit_of_a_transient_message(self):
+        exchange, reading = kombu.Exchange(unique("x"), "topic"), self.connect(self.old)
+        send = partial(publish, self.connect(), exchange, "a", delivery_mode=1)
+        with mock.patch.object(_broadcasts.Broadcaster, "_submit") as submit:
+            send("")
+        largest = "x" * (_core.JOB_BYTES_MAX - len(b"[%b]" % submit.call_args.args[1][0]))
+        live = listen(reading, kombu.Queue(unique("q"), exchange, "#", auto_delete=True), True)
+        with self.connect() as earlier:
+            listen(earlier, queue := kombu.Queue(unique("q"), exchange, "#"), False)
+        send(largest)
+        self.assertRaises(MessageTooLarge, send, largest + "xxx")
+        self.assertTrue(drain(reading, live, 1) == [largest])
+        self.assertEqual(queue(reading).purge(), 1)
 
     def test_tasks_with_a_route_use_cached_bindings(self):
         exchange, writing = kombu.Exchange(unique("x"), "topic"), self.connect()
