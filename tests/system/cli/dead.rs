@@ -188,7 +188,7 @@ fn dead_all_skips_jobs_that_changed_meanwhile() {
         }
         Request::WaitJobs { ids, .. } => Some(Reply::Waited(vec![
             Ok(job(ids[0], Status::Completed)),
-            Ok(suggested_retry(&ids[1])),
+            Ok(again(&ids[1])),
             Ok(failed(3)),
         ])),
         Request::PurgeJobs { ids } => Some(Reply::Purged(vec![Ok(()); ids.len()])),
