@@ -72,6 +72,9 @@ mod disk;
 )]
 mod inbox;
 mod lanes;
+#[path = "../../src/phrases.rs"]
+#[expect(dead_code, reason = "only a part of it is used here")]
+mod phrases;
 mod sessions;
 #[path = "../../src/storage/mod.rs"]
 #[expect(
