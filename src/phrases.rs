@@ -47,8 +47,8 @@ impl<const VALUES: usize> Phrase<VALUES> {
     pub(crate) fn after(self, message: &str) -> Option<&str> {
         let parts = self.text.splitn(VALUES + 1, '*');
         match self.place {
-            Place::Start => skip_start(message, parts),
-            Place::Anywhere => skip_each(message, parts),
+            Place::Start => strip_anchored_parts(message, parts),
+            Place::Anywhere => strip_parts_in_order(message, parts),
             Place::End => message.ends_with(self.text).then_some(""),
         }
     }
@@ -65,7 +65,7 @@ impl Phrase {
     }
 
     /// Returns the rest of a log that starts with the phrase. A log need not be UTF-8.
-    pub(crate) fn after_bytes(self, log: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn strip_from_log_start(self, log: &[u8]) -> Option<&[u8]> {
         log.strip_prefix(self.text.as_bytes())
     }
 
@@ -82,11 +82,17 @@ impl fmt::Display for Phrase {
 }
 
 /// Returns what follows the parts, if a message starts with the first and has the others in order.
-fn skip_start<'a>(message: &str, mut parts: impl Iterator<Item = &'a str>) -> Option<&str> {
-    skip_each(message.strip_prefix(parts.next()?)?, parts)
+fn strip_anchored_parts<'a>(
+    message: &str,
+    mut parts: impl Iterator<Item = &'a str>,
+) -> Option<&str> {
+    strip_parts_in_order(message.strip_prefix(parts.next()?)?, parts)
 }
 
-fn skip_each<'a>(message: &str, mut parts: impl Iterator<Item = &'a str>) -> Option<&str> {
+fn strip_parts_in_order<'a>(
+    message: &str,
+    mut parts: impl Iterator<Item = &'a str>,
+) -> Option<&str> {
     parts.try_fold(message, |rest, part| Some(rest.split_once(part)?.1))
 }
 
@@ -244,7 +250,7 @@ pub(crate) fn interruption_reason(error: &str) -> Option<&str> {
 }
 
 /// Returns whether an error is the [`OLD_PREREQUISITE`] of this prerequisite.
-pub(crate) fn names_old_prerequisite(error: &str, prerequisite: impl fmt::Display) -> bool {
+pub(crate) fn is_old_prerequisite_error(error: &str, prerequisite: impl fmt::Display) -> bool {
     error.starts_with(&format!("job {prerequisite},"))
 }
 
@@ -254,12 +260,12 @@ pub(crate) fn ends_with_code(error: &str, code: impl fmt::Display) -> bool {
 }
 
 /// Returns the name in a [`STEP_FAILED`] line.
-pub(crate) fn failed_step(line: &str) -> Option<&str> {
+pub(crate) fn parse_failed_step_name(line: &str) -> Option<&str> {
     line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")
 }
 
 /// Returns the id in a [`KEY_TAKEN`] refusal.
-pub(crate) fn key_holder(refusal: &str) -> Option<&str> {
+pub(crate) fn parse_key_holder_id(refusal: &str) -> Option<&str> {
     refusal.split_once(KEY_TAKEN.text)?.0.rsplit(' ').next()
 }
 
@@ -269,7 +275,7 @@ pub(crate) struct Errors(&'static [&'static str]);
 
 impl Errors {
     pub(crate) fn include(self, error: &str) -> bool {
-        self.0.iter().any(|pattern| skip_start(error, pattern.split('*')).is_some())
+        self.0.iter().any(|pattern| strip_anchored_parts(error, pattern.split('*')).is_some())
     }
 }
 
@@ -345,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_five_phrases_count_as_declined() {
+    fn exactly_five_error_phrases_mean_a_worker_declined_the_job() {
         let declined = rows().filter(|[_, users, _, _, example]| {
             assert_eq!(is_declined(example), users.ends_with("declined"), "{example}");
             is_declined(example)
@@ -355,10 +361,10 @@ mod tests {
 
     #[test]
     fn values_are_parsed_from_phrases() {
-        assert_eq!(failed_step(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
-        assert_eq!(key_holder(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
-        assert!(names_old_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
-        assert!(!names_old_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7"));
+        assert_eq!(parse_failed_step_name(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
+        assert_eq!(parse_key_holder_id(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
+        assert!(is_old_prerequisite_error(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
+        assert!(!is_old_prerequisite_error(&OLD_PREREQUISITE.with([&"7f"]), "7"));
         assert!(ends_with_code(&format!("{EXITED_WITH}13"), 13));
         assert!(!ends_with_code(&format!("{EXITED_WITH}13"), 3));
         assert_eq!(interruption_reason(&format!("{GIVEN_BACK}: why")), Some("why"));
@@ -399,7 +405,7 @@ mod tests {
             CANCEL_ERRORS,
         ];
         for pattern in all.iter().flat_map(|errors| errors.0) {
-            let is_found = |line| skip_each(line, pattern.split('*')).is_some();
+            let is_found = |line| strip_parts_in_order(line, pattern.split('*')).is_some();
             assert!(examples.lines().any(is_found), "{pattern}");
         }
     }

@@ -209,7 +209,7 @@ impl Incarnation {
     #[must_use]
     pub fn first(wall: Millis, random: u64) -> Self {
         let wall = wall.min(Self::WALL_MAX).0;
-        Self((wall << Self::RANDOM_BITS | Self::random(random)).max(1))
+        Self((wall << Self::RANDOM_BITS | Self::mask_to_random_bits(random)).max(1))
     }
 
     /// Returns whether this incarnation may register. `standing` is the highest incarnation so far.
@@ -228,11 +228,15 @@ impl Incarnation {
     #[must_use]
     pub fn next(self, named: Option<Self>, random: u64) -> Self {
         let above = named.unwrap_or_default().max(self).0;
-        Self(above.saturating_add(1 << Self::RANDOM_BITS).saturating_add(Self::random(random)))
-            .min(Self::MAX)
+        Self(
+            above
+                .saturating_add(1 << Self::RANDOM_BITS)
+                .saturating_add(Self::mask_to_random_bits(random)),
+        )
+        .min(Self::MAX)
     }
 
-    fn random(random: u64) -> u64 {
+    fn mask_to_random_bits(random: u64) -> u64 {
         random & ((1 << Self::RANDOM_BITS) - 1)
     }
 }
@@ -565,12 +569,12 @@ impl Default for QueueName {
 pub struct NameError(&'static str);
 
 fn check_name(text: &str) -> Result<(), NameError> {
-    check(text, |mark| matches!(mark, b'.' | b'_' | b'-'))
+    check_length_and_charset(text, |mark| matches!(mark, b'.' | b'_' | b'-'))
         .ok_or(NameError("a name is 1 to 64 of the characters A-Z a-z 0-9 . _ -"))
 }
 
 fn check_tag(text: &str) -> Result<(), NameError> {
-    check(text, |mark| matches!(mark, b'.' | b'_' | b'-' | b'=' | b':' | b'/'))
+    check_length_and_charset(text, |mark| matches!(mark, b'.' | b'_' | b'-' | b'=' | b':' | b'/'))
         .ok_or(NameError("a tag is 1 to 64 of the characters A-Z a-z 0-9 . _ - = : /"))
 }
 
@@ -590,7 +594,7 @@ fn check_text(text: &str, bytes_max: usize) -> Option<()> {
     ((1..=bytes_max).contains(&text.len()) && !text.chars().any(char::is_control)).then_some(())
 }
 
-fn check(text: &str, is_mark: impl Fn(u8) -> bool) -> Option<()> {
+fn check_length_and_charset(text: &str, is_mark: impl Fn(u8) -> bool) -> Option<()> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || is_mark(byte);
     ((1..=64).contains(&text.len()) && text.bytes().all(plain)).then_some(())
 }

@@ -106,7 +106,7 @@ fn the_same_seed_gives_the_same_history() {
 
 /// `RAFTQ_TEST_LINK_MINUTES` and `RAFTQ_TEST_LINK_SEED` select a longer run.
 #[test]
-fn random_trials_on_three_and_five_nodes() {
+fn random_link_fault_trials_pass_on_three_and_five_nodes() {
     let seed = setting("RAFTQ_TEST_LINK_SEED", 0);
     let minutes = setting("RAFTQ_TEST_LINK_MINUTES", 15);
     sim(&format!("--trial random-links --seed {seed} --minutes {minutes}"));

@@ -272,7 +272,7 @@ fn run_leader(listener: &TcpListener, log: Log, followers: &[String]) -> io::Res
     let waiting = Shared::new(PendingRequests::default());
     let taken = Arc::clone(&waiting);
     spawn("rounds", move || {
-        if let Err(error) = run_rounds(log, &taken, &held, &mut out) {
+        if let Err(error) = run_group_commit_loop(log, &taken, &held, &mut out) {
             log::error!("the baseline failed: {error}");
             std::process::exit(1);
         }
@@ -295,7 +295,7 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
 }
 
 /// Writes and replicates pending requests in parallel, and responds once a majority has synced.
-fn run_rounds(
+fn run_group_commit_loop(
     mut log: Log,
     waiting: &Shared<PendingRequests>,
     held: &Shared<Vec<u64>>,

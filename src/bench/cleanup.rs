@@ -163,19 +163,19 @@ fn create_locked_dir(path: &Path) -> io::Result<Option<File>> {
     let file = match File::create_new(&name) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(remove_unlocked(path, error)),
+        Err(error) => return Err(remove_after_lock_failure(path, error)),
     };
     match file.try_lock() {
         // A process holds the lock while it removes the directory. We now hold the lock, so the
         // directory is safe if the lock file still exists.
         Ok(()) => Ok(name.exists().then_some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(remove_unlocked(path, error)),
+        Err(TryLockError::Error(error)) => Err(remove_after_lock_failure(path, error)),
     }
 }
 
 /// Removes a directory that could not be locked, and returns `why`.
-fn remove_unlocked(path: &Path, why: io::Error) -> io::Error {
+fn remove_after_lock_failure(path: &Path, why: io::Error) -> io::Error {
     if let Err(error) = fs::remove_dir_all(path) {
         log::warn!("{}: {error}", path.display());
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn cleanup_takes_newest_jobs_first() {
+    fn cleanup_selects_the_newest_jobs_first() {
         let traces = Traces::default();
         let (one, two) = (traces.block(256), traces.block(256));
         let old = [one.make(), one.make()];

@@ -79,11 +79,11 @@ pub struct Sweeper {
 
 impl Sweeper {
     pub fn start(client: Client, ended: Ended) -> Result<Self, String> {
-        Self::start_counting(client, ended, |_| {})
+        Self::start_with_count_callback(client, ended, |_| {})
     }
 
     /// Calls `count` with the number of jobs that each sweep has dealt with.
-    pub(crate) fn start_counting(
+    pub(crate) fn start_with_count_callback(
         client: Client,
         ended: Ended,
         count: impl Fn(usize) + Send + 'static,
@@ -101,13 +101,14 @@ impl Sweeper {
                 }
                 // A longer list would be a bulk operation, which takes many log entries.
                 let parts = former.chunks(WAIT_JOBS_MAX);
-                let later: Vec<_> = parts.flat_map(|ids| sweep(&client, ids)).collect();
+                let later: Vec<_> =
+                    parts.flat_map(|ids| purge_and_return_unfinished(&client, ids)).collect();
                 count(former.len() - later.len());
                 former = mem::take(&mut *ended.lock());
                 former.extend(later);
             }
             former.extend(ended.lock().drain(..));
-            sweep(&client, &former);
+            purge_and_return_unfinished(&client, &former);
             client.close();
         };
         let thread = thread::Builder::new().name("sweep".into()).spawn(run);
@@ -127,7 +128,7 @@ impl Drop for Sweeper {
 
 /// Purges jobs, and returns the jobs that are still unfinished in the cluster. If the purge fails,
 /// the benchmark's final cleanup purges the jobs.
-fn sweep(client: &Client, ids: &[JobId]) -> Vec<JobId> {
+fn purge_and_return_unfinished(client: &Client, ids: &[JobId]) -> Vec<JobId> {
     if ids.is_empty() {
         return Vec::new();
     }

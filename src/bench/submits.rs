@@ -141,7 +141,7 @@ pub fn connect(
     access: &Access,
 ) -> Result<Line, String> {
     let wrong = |error: std::io::Error| {
-        format!("{addr}: {}", tls_failure::describe_any(&error, access.tls.is_some()))
+        format!("{addr}: {}", tls_failure::describe_io_or_tls_error(&error, access.tls.is_some()))
     };
     let mut found = addr.to_socket_addrs().map_err(wrong)?;
     let found = found.next().ok_or_else(|| format!("{addr} has no address"))?;

@@ -15,7 +15,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::{own_attempt, set_next_step};
+use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
@@ -185,7 +185,7 @@ impl OwnAttempt<'_> {
     fn fail_permanently(&self, why: String) -> Failure {
         let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
         // Without the note, the job only uses up its retries first.
-        let _is_noted = set_next_step(note, self.session).is_ok();
+        let _is_noted = send_next_step_note(note, self.session).is_ok();
         Failure::other(why)
     }
 }
@@ -216,14 +216,14 @@ fn run_command(args: &StepArgs) -> io::Result<CommandResult> {
     let stdout = if args.stream { Stdio::inherit() } else { Stdio::piped() };
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{program:?}: {error}"));
     let mut child = Command::new(program).args(words).stdout(stdout).spawn().map_err(named)?;
-    let (pid, captured) = (Pid::from_child(&child), capture(&mut child));
+    let (pid, captured) = (Pid::from_child(&child), capture_child_stdout(&mut child));
     await_exit(pid);
     // The save can wait out an outage, and the script's traps run only after this process exits.
     may_exit.store(!ignores_signal(pid, SIGTERM), Ordering::SeqCst);
     // A command that stops early on request may exit with 0, although its work is not done.
     let signal = u8::try_from(signal.load(Ordering::SeqCst)).unwrap_or_default();
     let may_be_partial = signal > 0 && !ignores_signal(pid, signal.into());
-    let code = shell_code(child.wait()?);
+    let code = shell_style_exit_code(child.wait()?);
     let (output, output_bytes) = captured?;
     let code = if code == 0 && may_be_partial { 128 + signal } else { code };
     Ok(CommandResult { code, output, output_bytes })
@@ -231,7 +231,7 @@ fn run_command(args: &StepArgs) -> io::Result<CommandResult> {
 
 /// Reads a command's stdout, and returns it with its size. Output that is too large to save goes to
 /// stderr instead, so that it is in the job's log, and the script does not use it.
-fn capture(child: &mut Child) -> io::Result<(Bytes, usize)> {
+fn capture_child_stdout(child: &mut Child) -> io::Result<(Bytes, usize)> {
     let Some(mut stdout) = child.stdout.take() else { return Ok((Bytes::new(), 0)) };
     let mut output = Vec::new();
     let start = stdout.by_ref().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut output)?;
@@ -243,7 +243,7 @@ fn capture(child: &mut Child) -> io::Result<(Bytes, usize)> {
     Ok((Bytes::new(), start.saturating_add(rest.try_into().unwrap_or(usize::MAX))))
 }
 
-fn shell_code(status: ExitStatus) -> u8 {
+fn shell_style_exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| code.try_into().ok()).unwrap_or(Exit::Failure.code())
 }

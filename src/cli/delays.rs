@@ -9,7 +9,7 @@ use crate::cli::jobs::show_changed;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::{own_attempt, set_next_step};
+use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
@@ -57,7 +57,7 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     let next = NextStep::from_keys(false, Some(args.delay.0), args.hold_group);
     let next = next.map_err(Failure::usage)?;
     let (job, fence) = own_attempt("retry-after")?;
-    set_next_step(AttemptNote::new(job, fence, Note::Next(next)), session)?;
+    send_next_step_note(AttemptNote::new(job, fence, Note::Next(next)), session)?;
     let setup = session.get_within(job, LOOKUP_TIMEOUT).and_then(|job| job.options?.setup.clone());
     if setup.is_some_and(|setup| setup.at_most_once) {
         return Err(Failure::other(format!(

@@ -18,7 +18,7 @@ use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, exa
 use crate::storage::error::advice_without_majority;
 use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
-use crate::storage::permissions::is_exposed;
+use crate::storage::permissions::is_data_world_readable;
 use crate::storage::recover::stray_warning;
 use crate::worker::free_space::FreeSpace;
 
@@ -66,7 +66,7 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     for file in report.others.iter().filter(|file| file.name.starts_with("log-")) {
         narrate(&format!("raftq: warning: {}", plain(&stray_warning(&file.name))));
     }
-    if is_exposed(path) {
+    if is_data_world_readable(path) {
         narrate(
             "raftq: warning: other users can read the files in this directory. A node makes them \
              private when it starts",

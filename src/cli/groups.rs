@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::support::queue_advice::{warn_if_unused, with_retry_advice};
+use crate::cli::support::queue_advice::{warn_if_queue_unused, with_retry_advice};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::display::or_nothing;
@@ -89,7 +89,8 @@ pub(super) fn change_group_rule(
     out: &mut Out,
 ) -> Outcome {
     let change = to_group_rule(change, ordered).map_err(Failure::usage)?;
-    let ends_order = matches!(change, GroupRuleChange::Limit(_)) && is_ordered(queue, session)?;
+    let ends_order =
+        matches!(change, GroupRuleChange::Limit(_)) && has_ordered_groups(queue, session)?;
     let answer = session.client().change_group_rules(queue.clone(), change);
     let changed = session
         .told(answer, Effect::Writes)
@@ -115,12 +116,12 @@ pub(super) fn change_group_rule(
         ));
     }
     if !GroupRules::default().changed(change).is_empty() {
-        warn_if_unused(queue, changed, session);
+        warn_if_queue_unused(queue, changed, session);
     }
     Ok(Exit::Ok)
 }
 
-fn is_ordered(queue: &QueueName, session: &Session) -> Result<bool, Failure> {
+fn has_ordered_groups(queue: &QueueName, session: &Session) -> Result<bool, Failure> {
     let read = Request::ListGroups { queues: vec![queue.clone()], limit: 0 };
     let Some(Reply::Groups(queues)) = session.read_if_supported(read, None)? else {
         return Ok(false);

@@ -81,7 +81,7 @@ pub struct ListArgs {
     pub tag: Option<Tag>,
 
     /// Only jobs whose command or UTF-8 payload contains this text, ignoring case.
-    #[arg(long, value_name = "TEXT", value_parser = parse_text)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_search_text)]
     pub text: Option<String>,
 
     /// Only jobs submitted at or after this time.
@@ -259,7 +259,7 @@ pub fn pages(
     Ok(next)
 }
 
-fn parse_text(text: &str) -> Result<String, String> {
+fn parse_search_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
@@ -297,7 +297,7 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         }
     };
     follow(0);
-    let waited = show_all(&collector, |id, result| {
+    let waited = show_collected_results(&collector, |id, result| {
         match result {
             Ok(job) => {
                 if is_unfinished(job) {
@@ -314,7 +314,7 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         seen = worse(seen, exit_for_result(result));
         out.flush()?;
         if let Ok(job) = result {
-            arrays::summarize(job, session);
+            arrays::print_array_summary(job, session);
         }
         shown += 1;
         follow(shown);
@@ -370,11 +370,11 @@ pub fn wait_for_all(
     deadline: Deadline,
     show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
 ) -> Outcome {
-    show_all(&Collector::start(session, ids, true, deadline), show)
+    show_collected_results(&Collector::start(session, ids, true, deadline), show)
 }
 
 /// Like [`wait_for_all`], for the jobs of a running collector.
-pub(super) fn show_all(
+pub(super) fn show_collected_results(
     collector: &Collector,
     mut show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
 ) -> Outcome {

@@ -282,7 +282,7 @@ impl Gaps {
 
 /// Returns a notice if the job's output is unavailable because its attempt is detached.
 fn unreachable_worker_notice(id: JobId, session: &Session) -> Option<String> {
-    let (worker, program) = (leases::detached_from(id, session)?, session.program());
+    let (worker, program) = (leases::detached_attempt_worker(id, session)?, session.program());
     Some(format!("no live output while worker {worker} is out of contact; see {program} why {id}"))
 }
 

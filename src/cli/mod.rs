@@ -117,7 +117,8 @@ use crate::worker::user::User;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "raftq", version = help::VERSION.as_str(), after_help = help::EXAMPLES)]
 #[command(arg_required_else_help = true, propagate_version = false, subcommand_required = true)]
-// `run::match_new_job` must repeat any parsing attribute of this type, or of `Submit` or `Run`.
+// `run::fast_parse_run_or_submit` must repeat any parsing attribute of this type, or of `Submit` or
+// `Run`.
 pub(crate) struct CommandLine {
     #[command(flatten)]
     global: GlobalArgs,
@@ -289,7 +290,9 @@ enum MainCommand {
 fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
     let session = || {
-        open_job_session(cli).map_or_else(|| open_session(cli), Ok).inspect(Session::await_leader)
+        open_job_session(cli)
+            .map_or_else(|| open_session(cli), Ok)
+            .inspect(Session::await_leader_if_inside_job)
     };
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
@@ -339,7 +342,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Sim(args) => sim::execute(args, json, out),
         MainCommand::Status(args) => status::run(args, &session()?, out),
         MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
-            let args = &submit::here::apply_if(*here, args)?;
+            let args = &submit::here::with_caller_env_if(*here, args)?;
             if array.is_set() {
                 return submit::array::run(array, args, placement, &session()?, out)
                     .map(Exit::code);
@@ -368,7 +371,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
 /// Creates a session. It connects at its first request.
 fn open_session(cli: &CommandLine) -> Result<Session, Failure> {
     Ok(Session::open(target(cli)?, cli.global.timeout, cli.global.json)?
-        .inside_job(enclosing_job(cli)))
+        .with_enclosing_job(enclosing_job(cli)))
 }
 
 /// Opens a session with the job token if this process is inside a job and the token allows the
@@ -396,7 +399,7 @@ fn open_job_session(cli: &CommandLine) -> Option<Session> {
         if let MainCommand::Inputs(args) = &cli.verb {
             !args.is_denied_to(&other)
         } else {
-            !other.is_denied(&ids)
+            !other.is_denied_read_access(&ids)
         }
     };
     let has_other = shows_details && open_session(cli).is_ok_and(is_allowed);

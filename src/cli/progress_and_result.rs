@@ -80,7 +80,7 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
     }
     let (job, fence) = own_attempt("progress")?;
     let report = ProgressReport { job, fence, percent: args.percent, note };
-    session.told(session.send_advisory(Request::ReportProgress(report)), Effect::Writes)?;
+    session.told(session.send_best_effort(Request::ReportProgress(report)), Effect::Writes)?;
     Ok(Exit::Ok)
 }
 
@@ -119,7 +119,7 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
         session.program(),
         job.id
     );
-    let Some(fence) = job.fence.filter(|_| whole_output::is_command(job, session)) else {
+    let Some(fence) = job.fence.filter(|_| whole_output::may_be_command_job(job, session)) else {
         return Err(Failure::other(job.truncation_message()).hint(hint));
     };
     let mut position = Position::start(job.id, fence);
@@ -127,9 +127,11 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
         whole_output::with_whole_output(job, position, session)
             .and_then(|job| print_result(&job, true, out).map_err(CopyError::Write))
     } else {
-        whole_output::copy(job, &mut position, session, |stream, bytes| match stream {
-            Stream::Stdout => out.bytes(bytes),
-            Stream::Stderr => Ok(()),
+        whole_output::for_each_output_chunk(job, &mut position, session, |stream, bytes| {
+            match stream {
+                Stream::Stdout => out.bytes(bytes),
+                Stream::Stderr => Ok(()),
+            }
         })
     };
     out.flush()?;

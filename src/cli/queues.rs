@@ -16,7 +16,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::purge_preview::{Purge, PurgeFlags};
-use crate::cli::support::queue_advice::{warn_if_unused, with_retry_advice};
+use crate::cli::support::queue_advice::{warn_if_queue_unused, with_retry_advice};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
@@ -265,7 +265,7 @@ fn retain(args: &RetainArgs, flags: PurgeFlags, session: &Session, out: &mut Out
     let purge = flags.confirm(preview())?;
     let exit = change_queue_rule(queue, asked, session, out)?;
     purge.into_iter().for_each(Purge::report);
-    limits::warn_if_overridden(&rule, session);
+    limits::warn_if_retention_overridden(&rule, session);
     Ok(exit)
 }
 
@@ -327,7 +327,7 @@ fn change_queue_rule(
         .change_queue(queue, change)
         .map_err(|failure| with_retry_advice(failure, session))?;
     show_change(queue, change, changed, session, out)?;
-    warn_unknown(queue, change, changed, session);
+    warn_if_queue_has_no_jobs(queue, change, changed, session);
     Ok(Exit::Ok)
 }
 
@@ -370,7 +370,12 @@ fn show_change(
 }
 
 /// Warns about a rule for a queue that has no jobs, because the queue's name may be misspelt.
-fn warn_unknown(queue: &QueueName, change: QueueChange, changed: QueueChanged, session: &Session) {
+fn warn_if_queue_has_no_jobs(
+    queue: &QueueName,
+    change: QueueChange,
+    changed: QueueChanged,
+    session: &Session,
+) {
     let makes_rule = match change {
         QueueChange::Pause
         | QueueChange::Drain
@@ -383,7 +388,7 @@ fn warn_unknown(queue: &QueueName, change: QueueChange, changed: QueueChanged, s
         | QueueChange::Retain(None) => false,
     };
     if makes_rule {
-        warn_if_unused(queue, changed, session);
+        warn_if_queue_unused(queue, changed, session);
     }
 }
 
@@ -396,12 +401,12 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
         .map_err(|failure| with_retry_advice(failure, session))?;
     show_change(queue, change, changed, session, out)?;
     if !args.wait && !io::stderr().is_terminal() {
-        warn_unknown(queue, change, changed, session);
+        warn_if_queue_has_no_jobs(queue, change, changed, session);
         return Ok(Exit::Ok);
     }
     let mut left = changed.pending.saturating_add(changed.running);
     if left == 0 {
-        warn_unknown(queue, change, changed, session);
+        warn_if_queue_has_no_jobs(queue, change, changed, session);
     }
     let mut progress = Progress::default();
     let mut knows_state = false;

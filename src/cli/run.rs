@@ -17,7 +17,7 @@ use crate::cli::cron::{CronCommand, CronOptions};
 use crate::cli::foreground::RunArgs;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
-use crate::cli::submit::placement::{SubmitOptions, warn_about_needs};
+use crate::cli::submit::placement::{SubmitOptions, warn_about_need_units};
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::own_attempt;
@@ -34,7 +34,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(code) = container_init::run_if_pid_1(&args, CommandLine::command) {
         return code;
     }
-    let args = flags::expand(args, CommandLine::command);
+    let args = flags::expand_config_flag(args, CommandLine::command);
     #[cfg(feature = "tls")]
     let args = args.and_then(join::expand);
     let args = match args {
@@ -48,10 +48,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
-    ignore_reloads_inside_job(&cli.verb);
+    ignore_sighup_inside_job(&cli.verb);
     warn_about_request_timeout(&cli.verb, &args);
     start_logging(log_level(&cli.verb));
-    limit_executor(&cli.verb);
+    limit_client_io_threads(&cli.verb);
     let code = match dispatch(&cli) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
@@ -66,7 +66,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Keeps `pkill -HUP raftq`, which is meant for nodes and workers, from failing a job. A step has
 /// another process name instead. If it outlived a hangup, it could save its command's partial work.
-fn ignore_reloads_inside_job(verb: &MainCommand) {
+fn ignore_sighup_inside_job(verb: &MainCommand) {
     let is_protected = own_attempt("wait").is_ok() && !matches!(verb, MainCommand::Step(_));
     // A handler would undo `nohup` for child processes.
     if is_protected && !ignores_signal(getpid(), SIGHUP) {
@@ -86,7 +86,7 @@ fn log_level(verb: &MainCommand) -> &'static str {
 }
 
 /// Gives a client subcommand one socket thread. By default, it would start one thread per core.
-fn limit_executor(verb: &MainCommand) {
+fn limit_client_io_threads(verb: &MainCommand) {
     if !matches!(
         verb,
         MainCommand::Node(_)
@@ -100,17 +100,17 @@ fn limit_executor(verb: &MainCommand) {
 }
 
 fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
-    let matches = match_new_job(args)
+    let matches = fast_parse_run_or_submit(args)
         .map_or_else(|| CommandLine::command().try_get_matches_from(args), Ok)
         .map_err(|error| help::improve_error(error, args, CommandLine::command()))?;
-    warn_about_needs(&matches);
+    warn_about_need_units(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
 }
 
 /// Matches a valid `run` or `submit` without the grammar of the other subcommands, which would be
 /// half of the process's work. Scripts call these two once per job.
-fn match_new_job(args: &[OsString]) -> Option<ArgMatches> {
+fn fast_parse_run_or_submit(args: &[OsString]) -> Option<ArgMatches> {
     let subcommand = args.iter().find_map(|word| match word.to_str()? {
         "run" => Some(RunArgs::augment_args(Command::new("run"))),
         "submit" => Some(SubmitOptions::augment_args(Command::new("submit"))),
@@ -220,7 +220,7 @@ fn start_logging(level: &str) {
     let mut builder =
         env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level));
     builder.format_timestamp_millis();
-    if journal::is_stderr() {
+    if journal::is_stderr_the_journal() {
         builder.format(|out, record| {
             let (time, level, target) = (out.timestamp_millis(), record.level(), record.target());
             let line = format!("[{time} {level:<5} {target}] {}", record.args());
@@ -280,7 +280,7 @@ mod tests {
             let args: Vec<OsString> = line.split(' ').map(Into::into).collect();
             let whole = is_new_job.then(|| CommandLine::command().try_get_matches_from(&args));
             let expected = whole.map(Result::unwrap).map(parsed);
-            assert_eq!(match_new_job(&args).map(parsed), expected, "{line}");
+            assert_eq!(fast_parse_run_or_submit(&args).map(parsed), expected, "{line}");
         }
     }
 }

@@ -103,7 +103,7 @@ pub(crate) fn show_record(
     out.flush()?;
     // The summary lists the elements as they are now.
     if when == "now" {
-        arrays::summarize(job, session);
+        arrays::print_array_summary(job, session);
     }
     arrays::advice::print_elements_hint(job, session);
     Ok(Exit::Ok)
@@ -233,8 +233,8 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     };
     let interrupted = match (job.interrupted, options.interruptions) {
         (0, None) => String::new(),
-        (count, None) => format_times(count),
-        (count, Some(max)) => format!("{}, {max} allowed", format_times(count)),
+        (count, None) => format_repeat_count(count),
+        (count, Some(max)) => format!("{}, {max} allowed", format_repeat_count(count)),
     };
     let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
     let final_codes = match setup.final_codes.is_empty() {
@@ -350,7 +350,7 @@ fn options_and_lease(
     words
 }
 
-fn format_times(count: u32) -> String {
+fn format_repeat_count(count: u32) -> String {
     match count {
         0 => "never".into(),
         1 => "once".into(),

@@ -19,7 +19,7 @@ use crate::client::watch::From;
 use crate::clock;
 use crate::collections;
 use crate::format::display::{moment, or_nothing, plain};
-use crate::format::resources::format_free;
+use crate::format::resources::format_free_resources;
 use crate::format::values;
 use crate::jobs::change::{Event, What};
 use crate::jobs::job::{JobView, Status};
@@ -407,7 +407,7 @@ fn worker_table(
             worker.intake.beside(&worker.state),
             worker.running.to_string(),
             worker.slots.to_string(),
-            match free.get(&worker.id).map(format_free) {
+            match free.get(&worker.id).map(format_free_resources) {
                 Some(free) => {
                     format!("{}  {}", usage_bar(worker.running, worker.slots), free.join(" "))
                 }

@@ -83,7 +83,7 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
         Some(Begin::After(position)) => From::After(position),
     };
     if let From::After(position) = from {
-        warn_if_ahead(position, session);
+        warn_if_past_log_end(position, session);
     }
     let mut watcher = session.watch(from);
     if let Some(queue) = &args.queue {
@@ -125,7 +125,7 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
 
 /// Warns if the position is ahead of the log. A recreated cluster starts again at index 1, so the
 /// watch would print nothing for a long time.
-fn warn_if_ahead(position: Position, session: &Session) {
+fn warn_if_past_log_end(position: Position, session: &Session) {
     if let Ok(status) = session.status_within(LOOKUP_TIMEOUT)
         && status.from_leader
         && position.index > status.commit_index

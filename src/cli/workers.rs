@@ -17,7 +17,7 @@ use crate::client::leases::Leases;
 use crate::format::display::moment;
 use crate::format::json::WorkerShape;
 use crate::format::lease::detached_counts;
-use crate::format::resources::format_free;
+use crate::format::resources::format_free_resources;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::format_count;
@@ -97,7 +97,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
             moment(worker.registered_ms),
         ];
         row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
-        let own = free.get(&worker.id).map(format_free).unwrap_or_default();
+        let own = free.get(&worker.id).map(format_free_resources).unwrap_or_default();
         row.extend(has_resources.then(|| own.join(" ")));
         table.row(row);
     }
@@ -134,7 +134,8 @@ impl Need {
         };
         let tags = job.options.as_ref().map(|options| options.tags.clone()).unwrap_or_default();
         let size = job.options.as_ref().map(|options| options.size()).unwrap_or_default();
-        let is_special = payloads_of.is_some() || !tags.is_empty() || !size.is_plain();
+        let is_special =
+            payloads_of.is_some() || !tags.is_empty() || !size.is_one_slot_without_needs();
         is_special.then(|| Self { payloads_of, tags, queue: job.queue.clone(), size })
     }
 
@@ -143,7 +144,7 @@ impl Need {
         let (queue, size) = (self.queue.clone(), self.size.clone());
         let may_be_refused =
             self.payloads_of.is_none() && session.async_client().has_seen_level(Level::PLACEMENT);
-        if size.is_plain() && !may_be_refused {
+        if size.is_one_slot_without_needs() && !may_be_refused {
             return None;
         }
         let (command, tags, slots) =

@@ -14,7 +14,7 @@ use crate::cli::support::session::Session;
 use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
-    WorkflowChangedShape, WorkflowShape, format_counts, format_stale,
+    WorkflowChangedShape, WorkflowShape, format_counts, format_stale_input_notice,
 };
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
@@ -74,18 +74,20 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
         WorkflowVerb::Retry(member) => {
             let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut retried = Vec::new();
-            let retry = session.async_client().retry_workflow_naming(id, |id| retried.push(id));
+            let retry =
+                session.async_client().retry_workflow_with_callback(id, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
-            name_jobs("retried", &retried, session);
-            show_count(id, count?, &report_stale_results(&[id], session), session, out)?;
+            print_changed_jobs("retried", &retried, session);
+            print_changed_count(id, count?, &report_stale_results(&[id], session), session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut cancelled = Vec::new();
-            let cancel = session.async_client().cancel_workflow_with(id, |id| cancelled.push(id));
+            let cancel =
+                session.async_client().cancel_workflow_with_callback(id, |id| cancelled.push(id));
             let count = session.told(block_on(cancel), Effect::Writes);
-            name_jobs("cancelled", &cancelled, session);
-            show_count(id, count?, &[], session, out)?;
+            print_changed_jobs("cancelled", &cancelled, session);
+            print_changed_count(id, count?, &[], session, out)?;
         }
     }
     out.flush().map(|()| Exit::Ok)
@@ -93,7 +95,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
 
 /// Names changed jobs on stderr, because a workflow can reach further than its user expects. An
 /// array stands for its elements.
-fn name_jobs(verb: &str, ids: &[JobId], session: &Session) {
+fn print_changed_jobs(verb: &str, ids: &[JobId], session: &Session) {
     let (mut rest, mut elements, mut is_readable) = (ids.iter().copied(), BTreeSet::new(), true);
     loop {
         let part = rest.by_ref().filter(|id| !elements.contains(id));
@@ -121,7 +123,7 @@ fn name_jobs(verb: &str, ids: &[JobId], session: &Session) {
     }
 }
 
-fn show_count(
+fn print_changed_count(
     id: JobId,
     count: u64,
     stale: &[JobId],
@@ -141,7 +143,7 @@ fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Fai
         let (name, error) = (plain(&first.name), plain(&first.error));
         out.line(&format!("first {}: {name}, job {}: {error}", first.status.as_str(), first.id))?;
     }
-    if let Some(stale) = format_stale(&workflow.stale_inputs) {
+    if let Some(stale) = format_stale_input_notice(&workflow.stale_inputs) {
         out.line(&stale)?;
     }
     out.line("")?;

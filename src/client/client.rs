@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{Either, join_all};
 
-use crate::client::call::backup::with_backup;
+use crate::client::call::backup::call_with_hedging;
 use crate::client::call::driver;
 pub(crate) use crate::client::call::driver::Veto;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
@@ -118,7 +118,7 @@ impl CallOptions {
         self
     }
 
-    pub(super) fn names_node(&self) -> bool {
+    pub(super) fn is_pinned_to_node(&self) -> bool {
         self.node.is_some()
     }
 }
@@ -349,12 +349,12 @@ impl Client {
         {
             let end = self.poll_jobs(&mut waiting, &poll, deadline).await?;
             fresh_until = if poll.is_sweep { 0 } else { end };
-            let resume = waiting.not_before().min(deadline);
+            let resume = waiting.earliest_poll_time().min(deadline);
             if clock::now() < resume {
                 clock::sleep_until(resume).await;
             }
         }
-        while let Some(poll) = waiting.poll_from(fresh_until) {
+        while let Some(poll) = waiting.build_poll_from(fresh_until) {
             fresh_until = self.poll_jobs(&mut waiting, &poll, deadline).await?;
         }
         Ok(std::iter::from_fn(|| waiting.pop_latest()).map(|(_, result)| result).collect())
@@ -510,7 +510,7 @@ impl Client {
     /// - `FAILED_PRECONDITION` if the job has not completed. See [`Client::wait`].
     /// - `FAILED_PRECONDITION` if the result was truncated. See [`Client::partial_result`].
     pub async fn result(&self, id: JobId) -> Result<Bytes, Error> {
-        let job = self.completed_job(id).await?;
+        let job = self.get_job_if_completed(id).await?;
         if job.is_stdout_cut() {
             let text = format!("{}; use partial_result to get that part", job.truncation_message());
             return Err(failed_precondition(text));
@@ -523,10 +523,10 @@ impl Client {
     /// # Errors
     /// Same as [`Client::result`], except that truncation is not an error.
     pub async fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
-        Ok(self.completed_job(id).await?.stdout())
+        Ok(self.get_job_if_completed(id).await?.stdout())
     }
 
-    pub(crate) async fn completed_job(&self, id: JobId) -> Result<JobView, Error> {
+    pub(crate) async fn get_job_if_completed(&self, id: JobId) -> Result<JobView, Error> {
         let job = self.get(id).await?;
         let text = match (job.status, &job.error) {
             (Status::Completed, _) => return Ok(job),
@@ -603,7 +603,7 @@ impl Client {
         loop {
             // The lookup of the leader's host name may still be running. A lookup can take longer
             // than `LEADER_WAIT`.
-            let is_looking_up = self.pool.is_looking_up();
+            let is_looking_up = self.pool.is_resolving_names();
             let addrs = self.pool.cluster().addrs();
             let own_views = addrs.into_iter().map(|addr| {
                 let until = clock::now().after(LEADER_WAIT).min(end);
@@ -662,7 +662,7 @@ impl Client {
             let (client, request) = (Self { pool, ..self.clone() }, Arc::clone(&request));
             async move { client.call_until(request, None, deadline).await }
         };
-        with_backup(&self.pool, call).await
+        call_with_hedging(&self.pool, call).await
     }
 
     /// Passes on which leader a node follows. During an election, connects to all candidates.
@@ -689,7 +689,7 @@ impl Client {
     pub(crate) fn has_seen_level(&self, level: Level) -> bool {
         self.addrs()
             .iter()
-            .filter_map(|addr| self.pool.open_connection(addr))
+            .filter_map(|addr| self.pool.existing_connection(addr))
             .any(|it| it.level() >= level)
     }
 
@@ -699,7 +699,7 @@ impl Client {
     }
 
     /// Returns a client for the same cluster with its own connections.
-    pub(crate) fn sibling(&self) -> Self {
+    pub(crate) fn clone_with_new_connections(&self) -> Self {
         let (request_timeout, relay) = (self.request_timeout, self.relay.clone());
         Self { pool: self.pool.sibling(), request_timeout, relay, order: self.order.clone() }
     }
@@ -717,7 +717,7 @@ impl Client {
         request: Request,
         until: Moment,
     ) -> Result<Reply, String> {
-        let connection = match self.pool.open_connection(addr) {
+        let connection = match self.pool.existing_connection(addr) {
             Some(connection) => connection,
             None => {
                 match clock::timeout_at(until, self.pool.connect_to_any(std::slice::from_ref(addr)))

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unknown_error_is_indefinite() {
+    fn only_an_unknown_outcome_error_is_indefinite() {
         let story = Box::<Story>::default();
         assert!(!Error::Unknown(story.clone()).is_definite());
         assert!(Error::Timeout(story.clone()).is_definite());

@@ -141,7 +141,7 @@ impl Plan {
             if !results.as_ref().is_err_and(Error::is_definite) {
                 accepted.extend(part.iter().map(|job| job.id));
             }
-            let results = results.map_err(|error| self.with_callers_index(error, part))?;
+            let results = results.map_err(|error| self.remap_error_item_index(error, part))?;
             for (job, result) in part.iter().zip(results) {
                 if !result.created && self.given_ids.contains(&job.id) {
                     check_same_task(client, job).await?;
@@ -150,13 +150,13 @@ impl Plan {
             rest = later;
         }
         if self.is_batch {
-            unless_purged(client.close_batch(self.ids.id).await)?;
+            none_if_purged(client.close_batch(self.ids.id).await)?;
         }
         Ok(())
     }
 
     /// Converts [`Refusal::item`] from an index in `part` to an index in the caller's jobs.
-    fn with_callers_index(&self, mut error: Error, part: &[NewJob]) -> Error {
+    fn remap_error_item_index(&self, mut error: Error, part: &[NewJob]) -> Error {
         if let Error::Refused { refusal, .. } = &mut error {
             let rejected = refusal.item.and_then(|at| part.get(usize::try_from(at).ok()?));
             let index = |job: &NewJob| self.ids.jobs.iter().take_while(|id| **id != job.id).count();
@@ -193,7 +193,7 @@ fn chunk_len(jobs: &[NewJob]) -> usize {
 }
 
 /// Returns `None` if a job that the cluster has accepted is gone: it finished and was purged.
-fn unless_purged<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+fn none_if_purged<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(error) if error.refusal().is_some_and(|it| it.code == Code::NotFound) => Ok(None),
         result => result.map(Some),
@@ -203,7 +203,7 @@ fn unless_purged<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 /// The cluster ignores metadata when it compares jobs, so it cannot tell their tasks apart.
 async fn check_same_task(client: &Client, job: &NewJob) -> Result<(), Error> {
     let id = job.id;
-    let Some(existing) = unless_purged(client.get(id).await)? else { return Ok(()) };
+    let Some(existing) = none_if_purged(client.get(id).await)? else { return Ok(()) };
     let [ours, theirs] = [&job.options, &existing.options]
         .map(|options| options.as_ref().and_then(|options| options.meta.get(TASK)));
     if ours == theirs {

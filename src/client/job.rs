@@ -348,11 +348,11 @@ impl Job {
     /// - The body is too large.
     /// - An option is out of range.
     pub fn into_new(self) -> Result<NewJob, Error> {
-        self.into_new_reusing_name(None)
+        self.into_new_reusing_queue_name(None)
     }
 
     /// Like [`Job::into_new`], but reuses the name `known` if it is the job's queue.
-    pub(super) fn into_new_reusing_name(
+    pub(super) fn into_new_reusing_queue_name(
         mut self,
         known: Option<&QueueName>,
     ) -> Result<NewJob, Error> {

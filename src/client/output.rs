@@ -167,7 +167,7 @@ impl OutputReader {
             }
             clock::sleep_until(self.not_before).await;
             if self.is_full {
-                let output = self.poll_full().await?;
+                let output = self.poll_full_output().await?;
                 self.handle_full_output(output);
             } else if let Some(output) = self.poll_node().await? {
                 self.handle_output(output);
@@ -235,7 +235,7 @@ impl OutputReader {
         output
     }
 
-    async fn poll_full(&self) -> Result<FullOutput, Error> {
+    async fn poll_full_output(&self) -> Result<FullOutput, Error> {
         // After the end of an attempt, look for a later one.
         let (fence, from) = if self.over { (None, 0) } else { (self.fence, self.from) };
         let request = Request::ReadFullOutput { id: self.id, fence, from, relayed: false };
@@ -291,7 +291,7 @@ impl OutputReader {
                 if !std::mem::replace(&mut self.emitted.waiting, true) {
                     self.events.push_back(Heard::Waits);
                 }
-                self.end_unless_followed(output.status);
+                self.finish_unless_following(output.status);
             }
             Source::Elsewhere => self.node = output.addr.map(|addr| Addr::from(addr.as_str())),
             Source::Later => {
@@ -299,7 +299,7 @@ impl OutputReader {
                 if !std::mem::replace(&mut self.emitted.postponed, true) {
                     self.events.push_back(Heard::Later);
                 }
-                self.end_unless_followed(output.status);
+                self.finish_unless_following(output.status);
             }
             Source::Live => self.emit_live(output),
             Source::Kept => self.emit_stored(output),
@@ -351,7 +351,7 @@ impl OutputReader {
         self.emit_bytes(from, bytes);
         self.over |= over;
         if !has_news || self.over || self.received_bytes >= UNFOLLOWED_BYTES_MAX {
-            self.end_unless_followed(status);
+            self.finish_unless_following(status);
         }
     }
 
@@ -380,7 +380,7 @@ impl OutputReader {
         }
     }
 
-    fn end_unless_followed(&mut self, status: Status) {
+    fn finish_unless_following(&mut self, status: Status) {
         if !self.follows {
             self.events.push_back(Heard::Over(status));
             self.is_done = true;

@@ -2,7 +2,7 @@
 
 use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::client::watch::{LOOKUP_TIMEOUT, is_gone};
+use crate::client::watch::{LOOKUP_TIMEOUT, is_history_discarded};
 use crate::jobs::job::JobView;
 use crate::jobs::reason::Explanation;
 use crate::types::{Index, JobId};
@@ -82,10 +82,11 @@ impl Client {
             return Err(Error::Invalid(format!("{} is not a supported read", read.name())));
         }
         let request = Request::ReadAt { consistency, read: Box::new(read) };
-        let is_past = matches!(consistency, Consistency::AtIndex(_)) && !options.names_node();
+        let is_past =
+            matches!(consistency, Consistency::AtIndex(_)) && !options.is_pinned_to_node();
         let keeps_details = options.keeps_details;
         let reply = match self.call(request.clone(), options).await {
-            Err(error) if is_past && is_gone(&error) => {
+            Err(error) if is_past && is_history_discarded(&error) => {
                 self.try_all_nodes(request, keeps_details, error).await?
             }
             answer => answer?,

@@ -93,7 +93,7 @@ impl WaitSet {
     }
 
     /// Returns the earliest time for the next request.
-    pub(crate) fn not_before(&self) -> Moment {
+    pub(crate) fn earliest_poll_time(&self) -> Moment {
         self.not_before
     }
 
@@ -103,7 +103,7 @@ impl WaitSet {
         let is_full = self.held_bytes > self.held_bytes_max;
         if self.sweep_requests_left > 0 && !is_full {
             self.sweep_requests_left -= 1;
-            if let Some(poll) = self.poll_from(self.sweep_from.max(self.front_end)) {
+            if let Some(poll) = self.build_poll_from(self.sweep_from.max(self.front_end)) {
                 return Some(poll);
             }
             (self.sweep_from, self.sweep_requests_left) = (0, 0);
@@ -125,7 +125,7 @@ impl WaitSet {
     }
 
     /// Returns a request for the unfinished jobs from `position` on. The request does not wait.
-    pub(crate) fn poll_from(&self, position: usize) -> Option<Poll> {
+    pub(crate) fn build_poll_from(&self, position: usize) -> Option<Poll> {
         self.poll(position, usize::MAX)
     }
 

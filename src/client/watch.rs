@@ -114,7 +114,7 @@ impl Watcher {
         let time = self.client.request_timeout;
         let Watched { events, next } = match self.poll_node(self.node.clone(), wait_ms, time).await
         {
-            Err(error) if is_gone(&error) => self.try_all_nodes(error).await?,
+            Err(error) if is_history_discarded(&error) => self.try_all_nodes(error).await?,
             Err(error) => {
                 self.node = None;
                 return Err(error);
@@ -166,7 +166,7 @@ impl Watcher {
                     return Ok(watched);
                 }
                 // Treat a node that does not respond as not having the changes.
-                Err(other) if is_gone(&other) => error = other,
+                Err(other) if is_history_discarded(&other) => error = other,
                 Err(_) => {}
             }
         }
@@ -175,6 +175,6 @@ impl Watcher {
     }
 }
 
-pub(super) fn is_gone(error: &Error) -> bool {
+pub(super) fn is_history_discarded(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
 }

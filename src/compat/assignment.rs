@@ -96,7 +96,7 @@ mod tests {
     use crate::wire::message::Reply;
 
     #[test]
-    fn older_node_assignments_imply_an_interruption_limit() {
+    fn assignment_from_an_older_node_is_treated_as_interruption_limited() {
         let job = Assignment {
             id: JobId::new(Millis(1), 0),
             queue: QueueName::new("mail").unwrap(),
@@ -112,9 +112,12 @@ mod tests {
         assert!(!limited.details().may_end_between_steps());
 
         let (plain, marked) = (Reply::Reserved(vec![job]), Reply::Reserved(vec![limited]));
-        assert_eq!(Reply::decode_from_node(&plain.to_frame(1)).unwrap(), marked);
+        assert_eq!(Reply::decode_with_limits_fallback(&plain.to_frame(1)).unwrap(), marked);
         for reply in [plain, marked] {
-            assert_eq!(Reply::decode_from_node(&reply.to_node_frame(1)).unwrap(), reply);
+            assert_eq!(
+                Reply::decode_with_limits_fallback(&reply.to_frame_with_limits_marker(1)).unwrap(),
+                reply
+            );
         }
     }
 }

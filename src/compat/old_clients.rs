@@ -18,11 +18,11 @@ use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::{
-    WAITED_BYTES_MAX, respond_for, unreadable_error, visible_job,
+    WAITED_BYTES_MAX, respond_within_scope, unreadable_error, visible_job,
 };
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::reply::wait_bytes_free;
+use crate::wire::reply::wait_response_bytes_free;
 
 /// The agent strings of those clients. Newer clients append their level.
 const AGENTS: [&str; 2] = [CLI_AGENT, "raftq client/0.1.0"];
@@ -47,7 +47,7 @@ pub(crate) fn respond_to_old_cli(machine: &Machine, request: &Request, pass: &Pa
     if let Request::WaitJobs { ids, .. } = request {
         return single_wait_response(machine, ids, pass);
     }
-    respond_for(machine, request, Some(pass))
+    respond_within_scope(machine, request, Some(pass))
 }
 
 /// Responds to a wait of a client that cannot request a job again. If a large output does not fit,
@@ -55,7 +55,7 @@ pub(crate) fn respond_to_old_cli(machine: &Machine, request: &Request, pass: &Pa
 fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
     let job = |id: &JobId| visible_job(machine, *id, Some(pass));
     let large_output = |id: &JobId| {
-        let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
+        let job = machine.job(*id).filter(|it| it.status.is_final() && it.on_disk_output_len() > 0);
         job.and_then(|job| job.kept_output())
     };
     let brief = |id: &JobId| {
@@ -63,7 +63,7 @@ fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply 
         Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
     };
     let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
-    let mut bytes_left = wait_bytes_free(&results).min(WAITED_BYTES_MAX);
+    let mut bytes_left = wait_response_bytes_free(&results).min(WAITED_BYTES_MAX);
     let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
         let view = result?;
         let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());
@@ -71,7 +71,7 @@ fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply 
             return Ok(view);
         };
         bytes_left = rest;
-        job(id)?.with_output(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
+        job(id)?.add_output_to_view(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().zip(results).map(complete).collect())
 }
@@ -84,7 +84,7 @@ fn with_omission_notice(view: JobView) -> JobView {
 }
 
 /// Returns whether an old client would reject this response.
-pub(crate) fn is_unreadable(reply: &Reply) -> bool {
+pub(crate) fn is_unreadable_by_old_client(reply: &Reply) -> bool {
     let is_large =
         |options: &Option<Arc<Options>>| options.as_deref().is_some_and(Options::has_large_env);
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these show options")]
@@ -93,7 +93,7 @@ pub(crate) fn is_unreadable(reply: &Reply) -> bool {
         Reply::Jobs { jobs, .. } => jobs.iter().any(|job| is_large(&job.options)),
         Reply::Waited(jobs) => jobs.iter().flatten().any(|job| is_large(&job.options)),
         Reply::Crons { crons, .. } => crons.iter().any(|cron| is_large(&cron.options)),
-        Reply::ReadAt { reply, .. } => is_unreadable(reply),
+        Reply::ReadAt { reply, .. } => is_unreadable_by_old_client(reply),
         _ => false,
     }
 }

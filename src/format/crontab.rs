@@ -221,7 +221,7 @@ impl Reader<'_> {
                 "unknown time zone `{zone}`: use a city name, such as CRON_TZ=Europe/Berlin"
             ));
         }
-        let (command, input) = split_input(self.strip_user(rest)?);
+        let (command, input) = split_command_and_stdin(self.strip_user(rest)?);
         command_error(&command, input.is_some()).map_or(Ok(()), Err)?;
         self.notes.extend(schedule::either_day(&spec));
         if input.is_some() {
@@ -314,7 +314,7 @@ fn split_schedule(line: &str) -> Result<(String, &str), String> {
         word if word.starts_with('@') => split(1),
         _ => split(5),
     };
-    if !rest.is_empty() && schedule::is_field(first_word(rest).0) {
+    if !rest.is_empty() && schedule::looks_like_cron_field(first_word(rest).0) {
         let (spec, rest) = split(6);
         Spec::parse(&spec)
             .map_err(|error| format!("there are too many fields before the command: {error}"))?;
@@ -322,7 +322,7 @@ fn split_schedule(line: &str) -> Result<(String, &str), String> {
             "the schedule has six fields, but a crontab has five: remove one field. If the first \
              field is seconds, run this instead: raftq cron add NAME {} -- sh -c {}",
             quote(&spec),
-            quote(&split_input(rest).0)
+            quote(&split_command_and_stdin(rest).0)
         ));
     }
     Spec::parse(&spec).map_err(|error| {
@@ -339,7 +339,7 @@ fn split_schedule(line: &str) -> Result<(String, &str), String> {
 
 /// Splits a command from its input at the first `%`. In the input, each further `%` is a newline.
 /// `\%` is a literal percent sign.
-fn split_input(text: &str) -> (String, Option<String>) {
+fn split_command_and_stdin(text: &str) -> (String, Option<String>) {
     let mut lines = String::new();
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {

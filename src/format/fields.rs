@@ -114,7 +114,7 @@ fn non_null_members<V>(object: BTreeMap<String, Option<V>>) -> impl Iterator<Ite
 
 /// Reads a whole number. Also accepts `3.0`, because data analysis tools use floats for any column
 /// with an empty cell.
-pub(crate) fn whole_number<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn deserialize_whole_number<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -134,7 +134,9 @@ pub(super) fn deserialize_milliseconds<'de, D: Deserializer<'de>>(
 }
 
 /// Reads one whole number, or a list of them.
-pub(super) fn whole_numbers<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
+pub(super) fn deserialize_whole_numbers<'de, D, T>(
+    deserializer: D,
+) -> Result<Option<Vec<T>>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,

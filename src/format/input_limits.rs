@@ -50,12 +50,12 @@ const EXCERPT_BYTES: usize = 160;
 
 /// Checks JSON for a parser that reads `jobs` one at a time and builds no tree of a `payload`.
 /// Returns the number of values outside payloads.
-pub(crate) fn check(text: &[u8]) -> Result<usize, String> {
+pub(crate) fn check_streamed_json(text: &[u8]) -> Result<usize, String> {
     Scan::default().run(text)
 }
 
 /// Checks JSON for a parser that builds a tree of the whole text.
-pub(crate) fn check_tree(text: &[u8]) -> Result<(), String> {
+pub(crate) fn check_json_tree_limits(text: &[u8]) -> Result<(), String> {
     Scan { is_tree: true, ..Scan::default() }.run(text).map(drop)
 }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_exact() {
+    fn json_size_limits_accept_the_maximum_and_reject_one_more() {
         for extra in [0, 1] {
             for (key, value) in [
                 ("stdin", list("-1.5E+3", VALUES_MAX - 2 + extra)),
@@ -213,7 +213,7 @@ mod tests {
                 ("ids", list(r#""a""#, JOBS_MAX + extra)),
                 ("chdir", format!("{:?}", "x".repeat(STRING_BYTES_MAX + extra))),
             ] {
-                let error = check(object(key, &value).as_bytes()).err();
+                let error = check_streamed_json(object(key, &value).as_bytes()).err();
                 assert_eq!(
                     error.map(|it| it.starts_with(key)),
                     (extra > 0).then_some(true),
@@ -224,11 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn payload_values_count_only_in_the_tree_check() {
+    fn only_check_tree_counts_payload_values_towards_the_total_limit() {
         let payload = object("payload", &list("1", VALUES_MAX));
         let job = object("stdin", &list("1", STDIN_BYTES_MAX));
         for text in [object("jobs", &list(&payload, 2)), object("jobs", &list(&job, 2)), payload] {
-            assert!(check(text.as_bytes()).is_ok() && check_tree(text.as_bytes()).is_err());
+            assert!(
+                check_streamed_json(text.as_bytes()).is_ok()
+                    && check_json_tree_limits(text.as_bytes()).is_err()
+            );
         }
     }
 
@@ -241,7 +244,9 @@ mod tests {
             (r#"{"jobs":[{"payload":1},{"tag":LIST}]}"#, "job 1: tag"),
             (r#"{"jobs":[{"payload":1},LIST]}"#, "job 1"),
         ] {
-            let error = check(text.replace("LIST", &list("1", VALUES_MAX)).as_bytes()).unwrap_err();
+            let error =
+                check_streamed_json(text.replace("LIST", &list("1", VALUES_MAX)).as_bytes())
+                    .unwrap_err();
             assert!(error.starts_with(&format!("{place}: too many")), "{error}");
             assert!(!error.contains("payload"), "most routes have no payload: {error}");
         }

@@ -16,7 +16,8 @@ use serde_json::{Map, Value};
 use crate::format::display::quote;
 use crate::format::fields::{
     deserialize_command, deserialize_metadata, deserialize_milliseconds, deserialize_needs,
-    deserialize_variables, from_str, lease_or_auto, one_or_many, whole_number, whole_numbers,
+    deserialize_variables, deserialize_whole_number, deserialize_whole_numbers, from_str,
+    lease_or_auto, one_or_many,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
@@ -45,7 +46,7 @@ use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 pub struct JobOptions {
     /// Priority from 0 to 9; higher priorities start first [default: 5].
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "whole_number")]
+    #[serde(deserialize_with = "deserialize_whole_number")]
     pub priority: Option<Priority>,
 
     /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
@@ -88,7 +89,7 @@ pub struct JobOptions {
 
     /// Number of retries after a failed attempt [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "whole_number")]
+    #[serde(deserialize_with = "deserialize_whole_number")]
     pub retries: Option<Times>,
 
     /// Delay before the first retry. The delay doubles with each retry [default: 1s].
@@ -105,7 +106,7 @@ pub struct JobOptions {
     /// stopped after the job has run for at least a second. A worker crash is not an interruption.
     /// It counts toward a separate limit of max(3, retries + 1) attempts [default: no limit].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "whole_number")]
+    #[serde(deserialize_with = "deserialize_whole_number")]
     pub interruptions: Option<Times>,
 
     /// How long an attempt may run without contact with a leader, from 3s to 24h. If its host dies,
@@ -137,7 +138,7 @@ pub struct JobOptions {
     /// Take this many of the worker's slots, for example one per core. A command sees RAFTQ_SLOTS
     /// [default: 1].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "whole_number")]
+    #[serde(deserialize_with = "deserialize_whole_number")]
     #[schemars(description = "How many of its worker's slots the job takes. The default is 1.")]
     pub slots: Option<u32>,
 
@@ -261,14 +262,14 @@ pub struct JobOptions {
 
     /// Exit codes that count as success, such as 0,1 for grep [default: 0].
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "ok_codes", deserialize_with = "whole_numbers")]
+    #[serde(alias = "ok_codes", deserialize_with = "deserialize_whole_numbers")]
     #[schemars(description = "Exit codes that count as success. The default is 0.")]
     #[schemars(with = "Option<OneOrMany<u8>>")]
     pub ok_codes: Option<Vec<ExitCodes>>,
 
     /// Exit codes that fail the job without a retry, such as 2,65.
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "final_codes", deserialize_with = "whole_numbers")]
+    #[serde(alias = "final_codes", deserialize_with = "deserialize_whole_numbers")]
     #[schemars(description = "Exit codes that fail the job without a retry.")]
     #[schemars(with = "Option<OneOrMany<u8>>")]
     pub final_codes: Option<Vec<ExitCodes>>,
@@ -636,7 +637,7 @@ fn as_display<T: Display>(value: &Option<T>) -> Option<&dyn Display> {
 
 /// Returns the [`JobOptions`] keys that give a new job the same options. The copy has no absolute
 /// start time and no relation to other jobs.
-pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
+pub(crate) fn options_json_for_job_copy(options: &Options) -> Map<String, Value> {
     let mut object = Map::new();
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
@@ -840,7 +841,7 @@ mod tests {
              --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a --after 0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
              --after-failed run --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"
         );
-        let copy = json_for_copy(&asked.options().unwrap().unwrap());
+        let copy = options_json_for_job_copy(&asked.options().unwrap().unwrap());
         let copy: JobOptions = serde_json::from_value(copy.into()).unwrap();
         assert_eq!(copy, JobOptions { after: None, after_failed: None, in_batch: None, ..asked });
         let at = JobOptions { at: Some(At(Millis(1_795_773_600_000))), ..JobOptions::default() };
@@ -853,13 +854,13 @@ mod tests {
             let (lease, at_most_once) = (Some(lease), Some(true));
             let asked = JobOptions { lease, at_most_once, ..JobOptions::default() };
             assert_eq!(asked.flags(), format!(" --lease {text} --at-most-once"));
-            let copy = json_for_copy(&asked.options().unwrap().unwrap());
+            let copy = options_json_for_job_copy(&asked.options().unwrap().unwrap());
             assert_eq!(serde_json::from_value::<JobOptions>(copy.into()).unwrap(), asked);
         }
     }
 
     #[test]
-    fn explicit_backoff_bound_adjusts_the_default_one() {
+    fn default_backoff_bounds_adjust_to_an_explicit_minimum_or_maximum() {
         let pauses = |backoff: Option<u64>, backoff_max: Option<u64>| {
             let (backoff, backoff_max) = (backoff.map(Pause), backoff_max.map(Pause));
             let asked = JobOptions { backoff, backoff_max, ..JobOptions::default() };
@@ -873,7 +874,7 @@ mod tests {
     }
 
     #[test]
-    fn line_options_override_flags() {
+    fn batch_line_options_override_command_line_flags() {
         let line = JobOptions { delay: Some(Pause(1)), ..JobOptions::default() };
         let defaults = JobOptions {
             at: Some(At(Millis(7))),

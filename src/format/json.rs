@@ -153,7 +153,7 @@ impl JobShape {
 
     /// Drops the bulk that a reader of the result does not need: the command or payload, and a
     /// completed job's `output`, which repeats `stdout`.
-    pub(crate) fn minimize(&mut self) {
+    pub(crate) fn drop_bulky_fields(&mut self) {
         self.body = None;
         if self.status == Status::Completed.as_str() {
             (self.output, self.output_base64) = (String::new(), None);

@@ -56,7 +56,7 @@ impl NaturalTime {
             let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
             parsed
                 .consume_word(&format!("{word}{half}"))
-                .ok_or_else(|| TimeError::with_advice(advice(word)))?;
+                .ok_or_else(|| TimeError::with_advice(suggest_word_correction(word)))?;
         }
         let has_date = parsed.month.is_some();
         let has_day = has_date || parsed.weekday.is_some() || parsed.days_ahead.is_some();
@@ -200,7 +200,7 @@ fn parse_zone(word: &str) -> Option<TimeZone> {
 }
 
 /// Suggests a correction for an unrecognized word.
-fn advice(word: &str) -> Option<String> {
+fn suggest_word_correction(word: &str) -> Option<String> {
     if let [one, other, last] = *word.split(['/', '-']).collect::<Vec<_>>() {
         let (one, other, year) =
             (parse_small_number(one)?, parse_small_number(other)?, parse_year(last)?);

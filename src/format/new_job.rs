@@ -37,7 +37,7 @@ pub fn read(text: &[u8]) -> Result<JobOptions, String> {
 
 /// Parses one object. `line` is the line of the file on which the object starts.
 pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
-    input_limits::check(text)?;
+    input_limits::check_streamed_json(text)?;
     serde_json::from_slice(text).or_else(|error| {
         let Some((rest, payload)) = split_payload(text) else {
             // If the payload is an object with a syntax error, report that error, not a type error.

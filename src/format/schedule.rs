@@ -17,13 +17,13 @@ const SLOTS_SHOWN: usize = 3;
 /// Returns a valid spec unchanged, and converts `5pm`, `monday 8:30` or `every 5 min` to a spec.
 pub fn spec(text: &str) -> Result<String, String> {
     let Err(error) = Spec::parse(text) else { return Ok(text.to_owned()) };
-    if let Some(spec) = from_english(text) {
+    if let Some(spec) = english_to_cron_spec(text) {
         return Spec::parse(&spec).map(|_| spec).map_err(|error| error.to_string());
     }
-    Err(advice(text).unwrap_or_else(|| error.to_string()))
+    Err(suggest_schedule_fix(text).unwrap_or_else(|| error.to_string()))
 }
 
-fn from_english(text: &str) -> Option<String> {
+fn english_to_cron_spec(text: &str) -> Option<String> {
     let lower = (text.len() <= SPEC_BYTES_MAX).then(|| text.trim().to_ascii_lowercase())?;
     if let Some(length) = lower.strip_prefix("every ")
         && let Ok(ms) = duration::parse_ms(length)
@@ -44,7 +44,7 @@ fn from_english(text: &str) -> Option<String> {
 }
 
 /// Suggests a fix for common mistakes, such as a pasted crontab line.
-fn advice(text: &str) -> Option<String> {
+fn suggest_schedule_fix(text: &str) -> Option<String> {
     if let Ok(ms) = duration::parse_ms(text) {
         return Some(format!("that is a duration: write '@every {}'", duration::format_ms(ms)));
     }
@@ -65,7 +65,9 @@ fn advice(text: &str) -> Option<String> {
     }
     let (fields, rest) = words.split_at_checked(if first.starts_with('@') { 1 } else { 5 })?;
     let fields = fields.join(" ");
-    Spec::parse(&fields).ok().filter(|_| rest.first().is_some_and(|word| !is_field(word)))?;
+    Spec::parse(&fields)
+        .ok()
+        .filter(|_| rest.first().is_some_and(|word| !looks_like_cron_field(word)))?;
     let mut advice = format!(
         "the schedule should be just {}: put the command after -- and omit any user name",
         quote(&fields)
@@ -80,7 +82,7 @@ fn advice(text: &str) -> Option<String> {
 }
 
 /// Returns whether the sixth word is another schedule field rather than a command.
-pub(super) fn is_field(word: &str) -> bool {
+pub(super) fn looks_like_cron_field(word: &str) -> bool {
     word.chars().all(|c| c.is_ascii_digit() || "*?,-/#".contains(c))
         || Spec::parse(&format!("0 0 * * {word}")).is_ok()
 }

@@ -12,15 +12,15 @@ const BOM: char = '\u{feff}';
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(format!("it is UTF-32: {}", convert("UTF-32")));
+            return Err(format!("it is UTF-32: {}", utf8_conversion_hint("UTF-32")));
         }
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         [1..=255, 0, 1..=255, 0, ..] => {
-            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", convert("UTF-16LE")));
+            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", utf8_conversion_hint("UTF-16LE")));
         }
         [0, 1..=255, 0, 1..=255, ..] => {
-            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", convert("UTF-16BE")));
+            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", utf8_conversion_hint("UTF-16BE")));
         }
         _ => decode_utf8(bytes)?.to_owned(),
     };
@@ -40,7 +40,7 @@ fn decode_utf8(bytes: &[u8]) -> Result<&str, String> {
         Some(chunk) => Err(format!(
             "line {} is {NOT_UTF8}: {} (if that is its encoding)",
             last_line_number(chunk.valid()),
-            convert("WINDOWS-1252")
+            utf8_conversion_hint("WINDOWS-1252")
         )),
     }
 }
@@ -53,7 +53,7 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String
         .ok_or_else(|| "it is UTF-16 with an incomplete character: save it again".into())
 }
 
-fn convert(encoding: &str) -> String {
+fn utf8_conversion_hint(encoding: &str) -> String {
     format!("save it as UTF-8, or convert it with `iconv -f {encoding} -t UTF-8`")
 }
 

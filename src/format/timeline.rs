@@ -19,7 +19,7 @@ pub enum Event {
     /// The submit specified a later start time.
     #[schemars(title = "TimelineHeld")]
     Held { until_ms: Number },
-    #[schemars(title = "TimelineAttempt", transform = describe_cause)]
+    #[schemars(title = "TimelineAttempt", transform = add_cause_property)]
     Attempt {
         /// Starts at 1.
         attempt: u32,
@@ -68,7 +68,7 @@ impl From<Event> for EventShape {
     }
 }
 
-fn describe_cause(schema: &mut Schema) {
+fn add_cause_property(schema: &mut Schema) {
     if let Some(keys) = schema.get_mut("properties").and_then(Value::as_object_mut) {
         let description = "Why the attempt failed, with the values of a job's `cause`.";
         keys.insert("cause".into(), json!({"type": "string", "description": description}));
@@ -84,7 +84,7 @@ pub fn timeline(job: &JobView) -> Vec<Event> {
     }
     let mut fence_before = None;
     for past in &job.past {
-        events.push(past_event(past, fence_before));
+        events.push(past_attempt_event(past, fence_before));
         fence_before = Some(past.fence);
     }
     // A pending job still records its last worker, so use the fence to detect a new attempt.
@@ -112,7 +112,7 @@ pub fn timeline(job: &JobView) -> Vec<Event> {
     events
 }
 
-fn past_event(past: &AttemptView, fence_before: Option<Fence>) -> Event {
+fn past_attempt_event(past: &AttemptView, fence_before: Option<Fence>) -> Event {
     let has_begun = past.fence != Fence(0) && Some(past.fence) != fence_before;
     Event::Attempt {
         attempt: past.attempt,

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn past_times_are_relative_or_most_recent() {
+    fn past_time_parses_as_a_duration_ago_or_the_latest_occurrence() {
         let read = |text: &str| written(past(text, NOW, berlin_zone).unwrap());
         assert_eq!(read("10m"), "2026-11-27T09:20:00Z");
         assert_eq!(read("1h30m"), "2026-11-27T08:00:00Z");

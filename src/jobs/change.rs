@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn change_is_small() {
+    fn change_struct_fits_in_160_bytes() {
         // A node keeps hundreds of thousands of changes in memory.
         assert!(size_of::<Change>() <= 160, "{}", size_of::<Change>());
     }

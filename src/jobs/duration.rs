@@ -36,16 +36,17 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
         ));
     }
     let lower = text.trim().to_ascii_lowercase();
-    parse_sum(&lower).ok_or_else(|| {
+    parse_compound_duration(&lower).ok_or_else(|| {
         let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
-        let advice = (lower.len() <= QUOTED_CHARS_MAX).then(|| advice(&lower)).flatten();
+        let advice =
+            (lower.len() <= QUOTED_CHARS_MAX).then(|| suggest_duration_spelling(&lower)).flatten();
         let general = "is not a duration: write a number and its unit (ms, s, m, h, d, w), such \
                        as 90s, 1.5h or '1h 30m'";
         format!("`{quoted}` {}", advice.as_deref().unwrap_or(general))
     })
 }
 
-fn parse_sum(mut rest: &str) -> Option<u64> {
+fn parse_compound_duration(mut rest: &str) -> Option<u64> {
     let mut total = 0u64;
     loop {
         let (number, after) = split_prefix(rest, is_number_char);
@@ -82,9 +83,10 @@ fn multiply_decimal(number: &str, unit: u64) -> Option<u64> {
 }
 
 /// Guesses the intended duration, and returns a valid spelling for it.
-fn advice(text: &str) -> Option<String> {
-    let good =
-        |text: String| parse_sum(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""));
+fn suggest_duration_spelling(text: &str) -> Option<String> {
+    let good = |text: String| {
+        parse_compound_duration(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""))
+    };
     let (number, unit) = split_prefix(text, is_number_char);
     let in_days = |days| {
         Some(format!("has no fixed length: write it in days, {}d", multiply_decimal(number, days)?))

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_clears_drain_but_not_quiet() {
+    fn restart_resets_a_draining_worker_but_not_a_quiet_one() {
         assert_eq!(
             Intake::ALL.map(|it| it.after_restart(false)),
             [Intake::Open, Intake::Quiet, Intake::Open]

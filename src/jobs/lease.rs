@@ -120,7 +120,7 @@ impl<'de> Deserialize<'de> for Lease {
 
 /// Returns when a worker asks an attempt to stop, and when it kills the attempt. Both times are
 /// counted from the sending of the last acknowledged heartbeat (`wire-spec.md` §12).
-pub(crate) fn stop_times(lease_ms: u64, kill_after_ms: u64) -> (u64, u64) {
+pub(crate) fn stop_and_kill_offsets_ms(lease_ms: u64, kill_after_ms: u64) -> (u64, u64) {
     let earliest_ms = LEASE_MS_MIN - STOP_MARGIN_MS;
     let kill_ms =
         lease_ms.saturating_sub(STOP_MARGIN_MS + lease_ms / DRIFT_DIVISOR).max(earliest_ms);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_is_limited() {
+    fn fixed_lease_must_be_between_three_seconds_and_a_day() {
         for (ms, is_valid) in [(2999, false), (3000, true), (86_400_000, true), (86_400_001, false)]
         {
             assert_eq!(Lease::Fixed(ms).fault().is_none(), is_valid, "{ms}");
@@ -257,9 +257,9 @@ mod tests {
 
     #[test]
     fn longer_lease_never_stops_an_attempt_earlier() {
-        assert_eq!(stop_times(3000, 5000), (2500, 2500));
-        assert_eq!(stop_times(4000, 5000), (2500, 3460));
-        assert_eq!(stop_times(300_000, 5000), (291_500, 296_500));
-        assert_eq!(stop_times(300_000, 3_600_000), (146_500, 296_500));
+        assert_eq!(stop_and_kill_offsets_ms(3000, 5000), (2500, 2500));
+        assert_eq!(stop_and_kill_offsets_ms(4000, 5000), (2500, 3460));
+        assert_eq!(stop_and_kill_offsets_ms(300_000, 5000), (291_500, 296_500));
+        assert_eq!(stop_and_kill_offsets_ms(300_000, 3_600_000), (146_500, 296_500));
     }
 }

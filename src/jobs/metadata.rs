@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_exact() {
+    fn metadata_limits_accept_the_maximum_and_reject_one_more() {
         let many = |count: usize| (0..count).map(|n| (n.to_string(), "")).collect::<Metadata>();
         assert_eq!(many(META_COUNT_MAX).validation_error(), None);
         assert!(many(META_COUNT_MAX + 1).validation_error().unwrap().contains("at most 16"));

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_delay_can_count_as_a_retry() {
+    fn counts_flag_requires_retry_after_ms() {
         assert_eq!(NextStep::HoldGroup(0).with_counts_key(true), Ok(NextStep::CountedHoldGroup(0)));
         for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
             assert_eq!(next.with_counts_key(false), Ok(next));

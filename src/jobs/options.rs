@@ -40,7 +40,7 @@ pub const TAGS_MAX: usize = 16;
 pub const ON_FAILURE_BYTES_MAX: usize = 4096;
 
 /// Returns an error message if a failure command is invalid.
-pub(crate) fn on_failure_error(command: &str) -> Option<String> {
+pub(crate) fn invalid_failure_command_error(command: &str) -> Option<String> {
     let is_valid = !command.trim().is_empty()
         && command.len() <= ON_FAILURE_BYTES_MAX
         && !command.contains('\0');
@@ -304,11 +304,11 @@ impl Options {
             .or_else(|| self.array_error())
             .or_else(|| self.meta.validation_error())
             .or_else(|| keep_output_error(self.keep_output?.into()))
-            .or_else(|| on_failure_error(self.on_failure.as_ref()?))
+            .or_else(|| invalid_failure_command_error(self.on_failure.as_ref()?))
     }
 
     /// Returns an error message if a caller has set the `cron` option.
-    pub(crate) fn origin_error(&self) -> Option<String> {
+    pub(crate) fn reserved_cron_option_error(&self) -> Option<String> {
         self.cron.as_ref().map(|_| "the `cron` option is set by the cluster: omit it".into())
     }
 
@@ -720,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn options_round_trip_and_defaults_are_empty() {
+    fn options_round_trip_and_defaults_encode_to_no_bytes() {
         assert_eq!(Options::default(), *Options::NONE);
         assert!(Options::NONE.to_bytes().is_empty());
         let options = Options {

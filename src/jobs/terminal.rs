@@ -36,7 +36,7 @@ pub fn surviving(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> {
         let mut start = end;
         for drawn in line.split_inclusive(|byte| *byte == b'\r').rev() {
             start -= drawn.len();
-            if has_text(drawn) {
+            if has_text_before_line_end(drawn) {
                 break;
             }
         }
@@ -54,7 +54,7 @@ pub fn readable(bytes: &[u8], colours: Colours) -> String {
         let line = String::from_utf8_lossy(line);
         let (mut rest, mut is_coloured) = (&*line, false);
         while let Some(first) = rest.chars().next() {
-            let len = sequence_len(rest.as_bytes());
+            let len = control_sequence_len(rest.as_bytes());
             let Some((taken, later)) = rest.split_at_checked(len.unwrap_or(first.len_utf8()))
             else {
                 break;
@@ -79,15 +79,15 @@ pub fn readable(bytes: &[u8], colours: Colours) -> String {
 
 /// Returns whether any text precedes the next carriage return or newline. Control sequences do not
 /// count as text.
-fn has_text(mut drawn: &[u8]) -> bool {
-    while let Some(rest) = sequence_len(drawn).and_then(|len| drawn.get(len..)) {
+fn has_text_before_line_end(mut drawn: &[u8]) -> bool {
+    while let Some(rest) = control_sequence_len(drawn).and_then(|len| drawn.get(len..)) {
         drawn = rest;
     }
     !matches!(drawn, [] | [b'\r' | b'\n', ..])
 }
 
 /// Returns the length of a complete control sequence at the start of `bytes` (ECMA-48 §5.4, §5.6).
-fn sequence_len(bytes: &[u8]) -> Option<usize> {
+fn control_sequence_len(bytes: &[u8]) -> Option<usize> {
     match bytes {
         [0x1b, b'[', rest @ ..] => {
             let last = rest.iter().position(|byte| !(0x20..=0x3f).contains(byte))?;

@@ -53,7 +53,7 @@ pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
 }
 
 /// Decodes the first of the two numbers that [`from_numbers`] encoded in a token.
-pub(crate) fn first_number(secret: &Secret) -> Option<u128> {
+pub(crate) fn decode_first_secret_number(secret: &Secret) -> Option<u128> {
     let digits = secret.expose().rsplit_once('_')?.1.as_bytes().get(..NUMBER_CHARS)?;
     digits.iter().rev().try_fold(0_u128, |number, digit| {
         let value = ALPHABET.iter().position(|letter| letter == digit)?;
@@ -145,7 +145,7 @@ mod tests {
 
     /// S7: debug output never contains a token.
     #[test]
-    fn a_token_is_not_printed() {
+    fn formatting_a_token_hides_its_secret() {
         assert!(!format!("{:?}", make(|| 3)).contains("rq_"));
     }
 }

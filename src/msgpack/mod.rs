@@ -285,7 +285,7 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Scans one value that is nested `depth` levels deep.
     fn scan_value(&mut self, depth: usize) -> Result<(), PackError> {
-        match self.next_counted()? {
+        match self.read_and_count_token()? {
             Token::Nil
             | Token::Bool(_)
             | Token::Unsigned(_)
@@ -304,7 +304,9 @@ impl<'a> Scan<'a> {
         }
         let mut keys: Vec<&'a str> = Vec::with_capacity(count);
         for _ in 0..count {
-            let Token::Text(key) = self.next_counted()? else { return Err(PackError::KeyNotText) };
+            let Token::Text(key) = self.read_and_count_token()? else {
+                return Err(PackError::KeyNotText);
+            };
             if keys.contains(&key) {
                 return Err(PackError::DuplicateKey(key.chars().take(64).collect()));
             }
@@ -314,7 +316,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    fn next_counted(&mut self) -> Result<Token<'a>, PackError> {
+    fn read_and_count_token(&mut self) -> Result<Token<'a>, PackError> {
         self.values_left =
             self.values_left.checked_sub(1).ok_or(PackError::TooMany(self.elements_max))?;
         self.reader.token()

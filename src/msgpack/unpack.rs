@@ -82,14 +82,14 @@ pub fn unpack_seed<'de, T: DeserializeSeed<'de>>(
     structs: Structs,
     seed: T,
 ) -> Result<T::Value, PackError> {
-    let allowance = allowance(bytes.len());
+    let allowance = allocation_budget_for(bytes.len());
     let mut unpacker = Unpacker { reader: Reader::new(bytes), structs, allowance };
     let value = seed.deserialize(&mut unpacker)?;
     unpacker.reader.finish()?;
     Ok(value)
 }
 
-fn allowance(bytes: usize) -> usize {
+fn allocation_budget_for(bytes: usize) -> usize {
     bytes.saturating_mul(ALLOWANCE_PER_BYTE).saturating_add(ALLOWANCE_BYTES)
 }
 
@@ -97,7 +97,7 @@ fn allowance(bytes: usize) -> usize {
 /// Hand-written decoders use this.
 #[must_use]
 pub fn bears<T>(bytes: usize, count: usize) -> bool {
-    count.saturating_mul(size_of::<T>()) <= allowance(bytes)
+    count.saturating_mul(size_of::<T>()) <= allocation_budget_for(bytes)
 }
 
 /// Decodes a list whose elements are larger than a `String`. Decoding the first element checks that
@@ -200,7 +200,11 @@ impl<'de> Unpacker<'de> {
     }
 
     /// Charges `count` elements to the allowance before any memory is reserved for them.
-    fn charge(&mut self, count: usize, element_bytes: usize) -> Result<(), PackError> {
+    fn charge_allocation_budget(
+        &mut self,
+        count: usize,
+        element_bytes: usize,
+    ) -> Result<(), PackError> {
         let wanted = count.saturating_mul(element_bytes);
         self.allowance = self.allowance.checked_sub(wanted).ok_or_else(|| {
             PackError::Mismatch(format!(
@@ -376,7 +380,10 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
             self.destination =
                 if bytes > FREE_BYTES { Destination::Charged } else { Destination::Free };
             if self.destination == Destination::Charged {
-                self.unpacker.charge(count, if self.is_grown.get() { 2 * bytes } else { bytes })?;
+                self.unpacker.charge_allocation_budget(
+                    count,
+                    if self.is_grown.get() { 2 * bytes } else { bytes },
+                )?;
             }
         }
         seed.deserialize(&mut *self.unpacker).map(Some)

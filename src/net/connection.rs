@@ -301,7 +301,7 @@ pub struct Greeted {
 /// Performs the server's side of the handshake. A rejected caller is sent the reason and
 /// disconnected.
 pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<Greeted> {
-    let caller = ctx.shared.auth.identify(&stream);
+    let caller = ctx.shared.auth.identify_stream_caller(&stream);
     let patience = &ctx.config.patience;
     let mut preamble = [0; PREAMBLE.len()];
     let read = within(patience.handshake, async {
@@ -342,7 +342,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
                 Entry::Client if is_job || is_built_in_worker(&pass) => None,
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
                 Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => {
-                    ctx.shared.auth.peer_revocation(&caller)
+                    ctx.shared.auth.peer_revocation_future(&caller)
                 }
             };
             Ok(Greeted { frames, guest, place, claim, pass, ended })
@@ -374,7 +374,7 @@ struct AcceptedCaller {
 /// `UNAVAILABLE`.
 fn must_close_silently(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
     reject.code == Code::Unavailable
-        && login::has_own_log(ctx)
+        && login::is_member_with_intact_log(ctx)
         && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
 }
 

@@ -39,7 +39,8 @@ pub(super) async fn read(
             .job(id)
             .filter(|job| pass.is_for(&job.queue))
             .ok_or_else(|| job_not_found(id))?;
-        let (output, needs_worker) = read_from_state(machine, job, fence.or(job.fence()), from)?;
+        let (output, needs_worker) =
+            output_from_replicated_state(machine, job, fence.or(job.fence()), from)?;
         // Another token may have taken the name of a worker that has left.
         let work = Class::untagged(job.class().work);
         let worker = output.worker.as_ref().and_then(|name| machine.worker(name));
@@ -117,7 +118,7 @@ async fn read_from_worker(
 
 /// Returns what the replicated state knows of an attempt's output, and whether only the worker has
 /// the bytes.
-fn read_from_state(
+fn output_from_replicated_state(
     machine: &Machine,
     job: &Job,
     fence: Option<Fence>,

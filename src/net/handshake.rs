@@ -39,7 +39,9 @@ pub enum Entry {
 pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let meant = hello.peer.as_ref().filter(|peer| peer.expects == config.node);
     let log = meant.map(|peer| log_summary(view, peer.node));
-    if let Some(gone) = meant.and_then(|peer| retirement(hello, peer, &view.configuration)) {
+    if let Some(gone) =
+        meant.and_then(|peer| caller_retirement_record(hello, peer, &view.configuration))
+    {
         let how = if gone.is_replaced { "replaced by another data directory" } else { "removed" };
         let text = format!(
             "node {} was {how}, and has left cluster {} permanently",
@@ -55,7 +57,7 @@ pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Re
 
 /// Returns the caller's retirement record, if the caller has left this cluster. The record must
 /// match the caller's directory, or the caller must report this cluster's id.
-fn retirement<'a>(
+fn caller_retirement_record<'a>(
     hello: &Hello,
     peer: &PeerHello,
     known: &'a Configuration,
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_cluster_is_rejected_only_when_both_are_known() {
+    fn cluster_id_mismatch_is_rejected_only_if_both_ids_are_known() {
         let mut hello = from_node_2();
         hello.cluster = ClusterId([5; 16]);
         assert!(check(&hello, &config(), &view(ClusterId::default(), None)).is_ok());

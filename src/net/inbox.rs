@@ -145,7 +145,7 @@ impl ReplyTo {
         Self { memory, ..self }
     }
 
-    fn release(&mut self) {
+    fn release_proposal_and_memory(&mut self) {
         self.proposal.take();
         self.memory.take();
     }
@@ -157,7 +157,7 @@ impl ReplyTo {
     /// Passes the response to the session, or drops it if the session is gone.
     pub fn answer(mut self, answer: Answer) {
         // Free the slot first, because the client may submit again as soon as it has the response.
-        self.release();
+        self.release_proposal_and_memory();
         if let Err(refused) = self.back.session.try_send((self.corr, answer)) {
             log::debug!("dropped a response (session closed: {})", refused.is_closed());
         }
@@ -165,7 +165,7 @@ impl ReplyTo {
 
     /// Delivers the responses of one turn. A small number of responses takes the fast path.
     pub fn answer_all(mut answers: Vec<(Self, Answer)>) {
-        answers.iter_mut().for_each(|(to, _)| to.release());
+        answers.iter_mut().for_each(|(to, _)| to.release_proposal_and_memory());
         let are_few = answers.len() <= DIRECT_RESPONSES_MAX;
         let mut answers = answers.into_iter();
         while let Some((first, _)) = answers.as_slice().first() {
@@ -493,19 +493,19 @@ impl Inbox {
     }
 
     /// Enqueues a peer's condition for the next turn, or drops it if the Raft thread has stalled.
-    pub(super) fn send_condition(&self, from: NodeId, dir: DirId, condition: Condition) {
+    pub(super) fn enqueue_peer_condition(&self, from: NodeId, dir: DirId, condition: Condition) {
         let _is_full = self.conditions.try_send((from, dir, condition)).is_err();
     }
 
     /// Asks the Raft thread for a report of this node's condition, which opens the control link
     /// beside a main link that has just connected.
-    pub(super) fn mark_new_link(&self) {
+    pub(super) fn signal_new_peer_link(&self) {
         self.has_new_link.store(true, Ordering::Release);
         self.notifier.wake();
     }
 
     /// Returns whether a link has connected since the last call.
-    pub(crate) fn take_new_link(&self) -> bool {
+    pub(crate) fn take_new_link_flag(&self) -> bool {
         self.has_new_link.swap(false, Ordering::Acquire)
     }
 

@@ -87,7 +87,11 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
 }
 
 /// Like [`read`], but asks the node that runs the job, for a client that cannot reach that node.
-pub(super) async fn read_at_leader(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
+pub(super) async fn read_following_redirect(
+    ctx: Arc<Ctx>,
+    pass: Arc<Pass>,
+    asked: ReadOutput,
+) -> Reply {
     let request = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
     let reply = read(Arc::clone(&ctx), pass, request.clone()).await;
     // A redirect shows that the caller may read the job.
@@ -157,17 +161,21 @@ impl<'a> PendingRead<'a> {
                 || is_asked && (self.request.from > 0 || self.request.over);
             let mut pause = self.time_left();
             match &place {
-                OutputLocation::Ended if has_log && is_asked => return Ok(self.result_output(&job)),
+                OutputLocation::Ended if has_log && is_asked => {
+                    return Ok(self.result_only_output(&job));
+                }
                 OutputLocation::Ended => return Ok(self.stored_output(&job)),
                 OutputLocation::Remote(_) if is_read => {}
-                OutputLocation::Remote(_) => return Ok(Self::unfinished_output(&job, &place)),
+                OutputLocation::Remote(_) => {
+                    return Ok(Self::output_location_response(&job, &place));
+                }
                 OutputLocation::External if is_read => {}
                 OutputLocation::External if matches!(relayed, Relayed::NotRunning) => {
                     pause = pause.min(step);
                     step = (step * 2).min(WORKER_RECHECK_INTERVAL);
                 }
                 OutputLocation::External if !is_asked => {
-                    return Ok(Self::unfinished_output(&job, &place));
+                    return Ok(Self::output_location_response(&job, &place));
                 }
                 OutputLocation::External => pause = pause.min(WORKER_RECHECK_INTERVAL),
                 OutputLocation::Local(fence) if !is_read => {
@@ -187,13 +195,14 @@ impl<'a> PendingRead<'a> {
             {
                 // The job may be waiting for a retry, and then has its failed attempt's output.
                 let (bytes, cut) = (job.output.clone(), job.output_cut);
-                return Ok(Output { bytes, cut, ..Self::unfinished_output(&job, &place) });
+                return Ok(Output { bytes, cut, ..Self::output_location_response(&job, &place) });
             }
             if pause.is_zero() {
                 // There is no new output, so the reader keeps its position.
                 let (from, over) =
                     if is_asked { (self.request.from, self.request.over) } else { (0, false) };
-                let mut output = Output { from, over, ..Self::unfinished_output(&job, &place) };
+                let mut output =
+                    Output { from, over, ..Self::output_location_response(&job, &place) };
                 if is_live && output.source == Source::Later {
                     output.source = Source::Live;
                 }
@@ -339,7 +348,7 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Describes where the output of an unfinished job is.
-    fn unfinished_output(job: &JobView, place: &OutputLocation) -> Output {
+    fn output_location_response(job: &JobView, place: &OutputLocation) -> Output {
         let (source, addr) = match place {
             OutputLocation::Ended | OutputLocation::Pending => (Source::None, None),
             OutputLocation::Local(_) => (Source::Live, None),
@@ -361,7 +370,7 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Returns a finished job's result to a reader that has all of the handler's log.
-    fn result_output(&self, job: &JobView) -> Output {
+    fn result_only_output(&self, job: &JobView) -> Output {
         let (from, bytes, cut) = (self.request.from, job.stdout(), job.is_stdout_cut());
         Output {
             from,
@@ -369,7 +378,7 @@ impl<'a> PendingRead<'a> {
             cut,
             source: Source::Kept,
             over: true,
-            ..Self::unfinished_output(job, &OutputLocation::Ended)
+            ..Self::output_location_response(job, &OutputLocation::Ended)
         }
     }
 
@@ -394,7 +403,7 @@ impl<'a> PendingRead<'a> {
             source: Source::Kept,
             over: true,
             cut,
-            ..Self::unfinished_output(job, &OutputLocation::Ended)
+            ..Self::output_location_response(job, &OutputLocation::Ended)
         }
     }
 }

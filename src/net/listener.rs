@@ -144,7 +144,7 @@ async fn serve_encrypted(
     };
     let mut serving = pin!(serving.fuse());
     let why = futures::select_biased! {
-        why = tls.wait_until_distrusted(&stream, version).fuse() => why,
+        why = tls.wait_until_ca_rejects_peer(&stream, version).fuse() => why,
         () = serving => return,
     };
     let name = stream.proven().and_then(<[_]>::first).map_or("a caller", String::as_str);

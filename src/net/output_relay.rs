@@ -91,7 +91,7 @@ impl OutputRelay {
 
     /// Waits up to `wait` for a read for `worker`, and returns whether there is one. A newer poll
     /// of the same worker ends the wait.
-    pub(super) async fn poll(&self, worker: &WorkerId, wait: Duration) -> bool {
+    pub(super) async fn wait_for_read_request(&self, worker: &WorkerId, wait: Duration) -> bool {
         let (wake, woken) = channel::bounded(1);
         {
             let (mut state, now) = (self.state(), clock::monotonic());
@@ -254,7 +254,7 @@ mod tests {
         let (relay, worker) = (OutputRelay::default(), name("w"));
         let (own, other) = ("aaaaaaaa".parse().ok(), "bbbbbbbb".parse().ok());
         let serve = async {
-            assert!(relay.poll(&worker, LONG).await);
+            assert!(relay.wait_for_read_request(&worker, LONG).await);
             assert_eq!(relay.take_reads(&name("x"), other), []);
             let ticket = relay.take_reads(&worker, own).pop().unwrap().ticket;
             assert_eq!(relay.take_reads(&worker, own), [], "a read is delivered once");
@@ -270,7 +270,10 @@ mod tests {
     #[test]
     fn a_newer_poll_ends_the_older_one() {
         let (relay, worker) = (OutputRelay::default(), name("w"));
-        let polls = join(relay.poll(&worker, LONG), relay.poll(&worker, Duration::ZERO));
+        let polls = join(
+            relay.wait_for_read_request(&worker, LONG),
+            relay.wait_for_read_request(&worker, Duration::ZERO),
+        );
         assert_eq!(tasks::block_on(timeout(LONG / 2, polls)), Ok((false, false)));
     }
 
@@ -279,7 +282,7 @@ mod tests {
         let (relay, worker) = (OutputRelay::default(), name("w"));
         let read = || Box::pin(relay.read(&worker, ATTEMPT, 0, LONG));
         assert_eq!(read().now_or_never(), Some(None));
-        assert_eq!(relay.poll(&worker, LONG).now_or_never(), None);
+        assert_eq!(relay.wait_for_read_request(&worker, LONG).now_or_never(), None);
         let mut reads: Vec<_> = (0..READS_MAX).map(|_| read()).collect();
         assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
         assert_eq!(read().now_or_never(), Some(Some(Printed::Busy)));

@@ -97,7 +97,7 @@ pub(crate) fn start_with_budgets(
         tasks::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
     let (shortage, shortages) = channel::bounded(1);
-    spawn(&ctx, &alive, shortage::report_on_signal(Arc::clone(&ctx), shortages));
+    spawn(&ctx, &alive, shortage::run_shortage_reporter(Arc::clone(&ctx), shortages));
     let net = Net {
         ctx,
         local_addr,
@@ -197,8 +197,8 @@ impl Net {
     }
 
     /// Returns when the latest bytes of an incomplete message arrived from a node.
-    pub(crate) fn latest_arrival(&self, from: NodeId) -> Option<Ticks> {
-        self.ctx.lanes.arrivals.latest_from(from)
+    pub(crate) fn last_partial_message_time(&self, from: NodeId) -> Option<Ticks> {
+        self.ctx.lanes.arrivals.last_partial_arrival_from(from)
     }
 
     /// Sends this node's condition to every peer that supports it.
@@ -207,7 +207,7 @@ impl Net {
             self.ctx.lanes.arrivals.add_to(links);
             self.ctx.lanes.round_trips.add_to(links, round_trips::now_ms());
         }
-        self.links().values().for_each(|link| link.control.send_condition(&condition));
+        self.links().values().for_each(|link| link.control.queue_condition_report(&condition));
     }
 
     /// Starts notifying the leader of a shortage, until the metrics show that it has ended.

@@ -137,8 +137,8 @@ impl Arrivals {
         Self { since, settling: None, resumed: STALLS.resume_signal().1.clone() }
     }
 
-    /// Call this before a read, and pass the result to [`Self::mark_empty`]. The next stall wakes
-    /// the task.
+    /// Call this before a read, and pass the result to [`Self::record_empty_read`]. The next stall
+    /// wakes the task.
     pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> Epoch {
         while self.resumed.poll_next_unpin(cx).is_ready() {
             self.resumed = STALLS.resume_signal().1.clone();
@@ -147,7 +147,7 @@ impl Arrivals {
     }
 
     /// Records that a read found no input, and that no part of a request is buffered.
-    pub(super) fn mark_empty(&mut self, read_in: Epoch) {
+    pub(super) fn record_empty_read(&mut self, read_in: Epoch) {
         self.since = read_in;
     }
 
@@ -176,7 +176,7 @@ impl Arrivals {
             if let Poll::Ready(input) = futures::poll!(reading.as_mut()) {
                 return (input, self.since);
             }
-            self.mark_empty(read_in);
+            self.record_empty_read(read_in);
             if let Either::Left((input, _)) = select(reading, self.resumed.next()).await {
                 return (input, self.since);
             }
@@ -206,9 +206,9 @@ mod tests {
     }
 
     #[test]
-    fn input_on_an_idle_socket_gets_the_current_epoch() {
+    fn input_after_an_empty_socket_is_not_treated_as_stale() {
         let mut arrivals = arrivals();
-        arrivals.mark_empty(Epoch(1));
+        arrivals.record_empty_read(Epoch(1));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(1));
     }
 
@@ -216,10 +216,10 @@ mod tests {
     fn input_right_after_stale_input_is_also_stale() {
         let mut arrivals = arrivals();
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(0));
-        arrivals.mark_empty(Epoch(1));
+        arrivals.record_empty_read(Epoch(1));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(SETTLE_TICKS - 1)), Epoch(0));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(900)), Epoch(0), "it has not paused");
-        arrivals.mark_empty(Epoch(1));
+        arrivals.record_empty_read(Epoch(1));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(901)), Epoch(1));
     }
 }

@@ -14,7 +14,7 @@ use crate::net::executors::HANDSHAKES;
 use crate::net::metrics::Metrics;
 use crate::transport::dns::Names;
 use crate::transport::expiry::Expiry;
-use crate::transport::inspection::expiry_at;
+use crate::transport::inspection::fetch_node_cert_expiry;
 use crate::transport::plaintext::OrPlain;
 use crate::transport::secret_file;
 use crate::transport::stream::Stream;
@@ -79,7 +79,7 @@ fn file_error(dir: &Path, name: &str, why: impl std::fmt::Display) -> String {
 }
 
 /// Returns the node id in the `node.crt` of `dir`.
-pub(crate) fn node_in_dir(dir: &Path) -> Option<NodeId> {
+pub(crate) fn node_id_from_certificate(dir: &Path) -> Option<NodeId> {
     node_of(&std::fs::read(dir.join(CERTIFICATE)).ok()?)
 }
 
@@ -113,7 +113,7 @@ pub struct Tls {
 fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Loaded, Connector), String> {
     let ca = CaBundle::new(&files.ca).map_err(|why| file_error(dir, CA, why))?;
     let invalid = |why: String| file_error(dir, CERTIFICATE, why);
-    let (chain, expiry) = ca.complete_chain(&files.certificate).map_err(invalid)?;
+    let (chain, expiry) = ca.chain_with_issuing_ca(&files.certificate).map_err(invalid)?;
     if node_of(&chain) != Some(node) {
         let name = node_name(node);
         return Err(invalid(format!(
@@ -183,7 +183,7 @@ impl Tls {
 
     /// Waits until a CA newer than `version` rejects the other end's certificate. Returns the
     /// reason for the rejection. Never completes if the other end presented no certificate.
-    pub(crate) async fn wait_until_distrusted(
+    pub(crate) async fn wait_until_ca_rejects_peer(
         &self,
         stream: &Stream,
         mut version: CaVersion,
@@ -215,7 +215,7 @@ impl Tls {
         if let Some((_, expiry)) = cache().get(addr) {
             return *expiry;
         }
-        let expiry = expiry_at(names, addr, INSPECTION_TIMEOUT).await;
+        let expiry = fetch_node_cert_expiry(names, addr, INSPECTION_TIMEOUT).await;
         cache().insert(addr.to_owned(), (now, expiry));
         expiry
     }

@@ -27,7 +27,7 @@ use crate::types::{Index, Millis};
 use crate::web::api::backup::Backup;
 use crate::wire::reads::Consistency;
 use crate::worker::free_space::FreeSpace;
-use crate::worker::guard::environment::is_private;
+use crate::worker::guard::environment::is_hidden_from_commands;
 use crate::worker::hung_paths;
 
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(3600);
@@ -129,7 +129,9 @@ struct Saver {
 impl Saver {
     fn run(&self) {
         // Wait for the rest of the interval, so that a restart loop cannot prune all older backups.
-        if let Some(at) = hung_paths::required("--backup-dir", &self.dir, || self.open()) {
+        if let Some(at) = hung_paths::run_and_warn_if_slow("--backup-dir", &self.dir, || {
+            self.prepare_and_read_last_success()
+        }) {
             self.ctx.metrics().backup_last_success.set(at.0 / 1000);
             thread::sleep(
                 self.interval.saturating_sub(Duration::from_millis(clock::wall().since(at))),
@@ -159,7 +161,7 @@ impl Saver {
 
     /// Creates the directory, and returns the time of the last success. The node neither waits for
     /// this nor stops after an error, because one bad mount could keep most nodes down.
-    fn open(&self) -> Option<Millis> {
+    fn prepare_and_read_last_success(&self) -> Option<Millis> {
         if let Err(error) = prepare_dir(&self.dir) {
             let dir = self.dir.display();
             log::error!("--backup-dir {dir}: {error}; backups will fail until this is fixed");
@@ -248,7 +250,7 @@ fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dy
         .args(["-c", r#"eval "unset RAFTQ_SCRIPT; $RAFTQ_SCRIPT""#, "backup-then"])
         .arg(file)
         .env_clear()
-        .envs(std::env::vars_os().filter(|(name, _)| !is_private(name)))
+        .envs(std::env::vars_os().filter(|(name, _)| !is_hidden_from_commands(name)))
         .env("RAFTQ_SCRIPT", command)
         .stdin(Stdio::null())
         .stdout(io::stderr())

@@ -9,7 +9,7 @@ use futures::FutureExt;
 
 use crate::clock;
 use crate::net::shared::Shared;
-use crate::net::tls::{Files, Tls, node_in_dir};
+use crate::net::tls::{Files, Tls, node_id_from_certificate};
 use crate::node::config::Config;
 use crate::storage::identity::UNNAMED;
 use crate::tasks::{self, BlockingTask};
@@ -34,9 +34,9 @@ const EXPIRED_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
     let Some(dir) = &config.tls else { return Ok(None) };
     let or_plain = if config.insecure { OrPlain::Anywhere } else { OrPlain::Here };
-    hung_paths::required("--tls", dir, || {
+    hung_paths::run_and_warn_if_slow("--tls", dir, || {
         if config.id == UNNAMED {
-            config.id = node_in_dir(dir).unwrap_or(UNNAMED);
+            config.id = node_id_from_certificate(dir).unwrap_or(UNNAMED);
         }
         Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
     })

@@ -106,12 +106,17 @@ impl Config {
     /// Validates the settings, without side effects other than DNS lookups.
     pub fn check(&self) -> Result<(), String> {
         self.check_values()?;
-        self.check_exposure(&resolve(&self.listen).map_err(|why| format!("--listen {why}"))?)?;
+        self.reject_insecure_public_listen(
+            &resolve(&self.listen).map_err(|why| format!("--listen {why}"))?,
+        )?;
         self.commands.fault().map_or(Ok(()), Err)
     }
 
     /// Rejects a non-loopback address in `listen` unless `--tls` or `--insecure` is set.
-    pub(super) fn check_exposure(&self, listen: &[SocketAddr]) -> Result<(), String> {
+    pub(super) fn reject_insecure_public_listen(
+        &self,
+        listen: &[SocketAddr],
+    ) -> Result<(), String> {
         if !listen.iter().all(|address| address.ip().is_loopback())
             && !self.insecure
             && self.tls.is_none()
@@ -168,7 +173,7 @@ impl Config {
     /// not resolve are ignored.
     #[must_use]
     pub fn reached_elsewhere(&self) -> Option<Elsewhere> {
-        let own = self.own_peer().filter(|_| self.advertise.is_none())?;
+        let own = self.own_address_in_peers().filter(|_| self.advertise.is_none())?;
         let listens = resolve(&self.listen).ok()?;
         let reached = resolve(own).ok()?.into_iter().collect_set();
         if *own == self.listen || listens.iter().any(|address| reached.contains(address)) {
@@ -191,7 +196,7 @@ impl Config {
         Some(Elsewhere::Other(text))
     }
 
-    fn own_peer(&self) -> Option<&String> {
+    fn own_address_in_peers(&self) -> Option<&String> {
         self.peers.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address)
     }
 
@@ -202,7 +207,7 @@ impl Config {
     /// # Errors
     /// Fails if the only known address is a wildcard listen address.
     pub fn advertised(&self, recorded: Option<&str>) -> Result<String, String> {
-        if let Some(configured) = self.advertise.as_ref().or(self.own_peer()) {
+        if let Some(configured) = self.advertise.as_ref().or(self.own_address_in_peers()) {
             return Ok(configured.clone());
         }
         let listens = resolve(&self.listen)?;
@@ -389,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn exposed_address_needs_an_explicit_flag() {
+    fn non_loopback_listen_address_requires_the_insecure_flag() {
         let mut open = config(&[(1, "127.0.0.1:7101")]);
         open.listen = "0.0.0.0:7101".into();
         assert!(validation_error(&open).contains("--insecure"));

@@ -29,14 +29,14 @@ const CHECK_PAUSE: Duration = Duration::from_millis(10);
 /// Returns whether process 1 is an init that was started to run this process, such as raftq's own
 /// or `docker run --init`. Its command line then ends with this process's arguments.
 pub(crate) fn is_main_process() -> bool {
-    let own = arguments("self");
+    let own = read_proc_cmdline("self");
     getppid().is_some_and(|parent| parent.is_init())
         && own
             .split_first()
-            .is_some_and(|(_, own)| !own.is_empty() && arguments("1").ends_with(own))
+            .is_some_and(|(_, own)| !own.is_empty() && read_proc_cmdline("1").ends_with(own))
 }
 
-fn arguments(process: &str) -> Vec<Vec<u8>> {
+fn read_proc_cmdline(process: &str) -> Vec<Vec<u8>> {
     let line = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
     line.split_inclusive(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
 }
@@ -67,7 +67,7 @@ async fn serve_health_checks(listener: UnixListener, probe: Probe) -> Infallible
 
 /// Checks the worker that is the main process of this container. Returns `None` if there is none.
 pub(crate) fn worker_health(patience: Duration) -> Option<Result<(), String>> {
-    if !arguments("1").iter().any(|word| word == b"worker\0") {
+    if !read_proc_cmdline("1").iter().any(|word| word == b"worker\0") {
         return None;
     }
     let address = SocketAddrUnix::new_abstract_name(socket_name().ok()?.as_bytes()).ok()?;

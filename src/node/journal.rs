@@ -12,13 +12,13 @@ static IS_STDERR: LazyLock<bool> = LazyLock::new(|| {
     stderr.is_ok_and(|it| stream == format!("{}:{}", it.st_dev, it.st_ino))
 });
 
-pub(crate) fn is_stderr() -> bool {
+pub(crate) fn is_stderr_the_journal() -> bool {
     *IS_STDERR
 }
 
 /// Puts the priority before each line, if stderr is the journal.
 pub(crate) fn with_priority(level: Level, text: String) -> String {
-    if !is_stderr() {
+    if !is_stderr_the_journal() {
         return text;
     }
     let prefix = match level {

@@ -105,7 +105,7 @@ impl Joiner<'_> {
             )));
         }
         if let (Some(known), Some(join)) = (&known, &config.join) {
-            self.check_joined(config, known, join)?;
+            self.check_join_matches_cluster(config, known, join)?;
         }
         let own = known.as_ref().and_then(|known| known.member(config.id));
         let addr = config.advertised(own.map(|member| member.addr))?;
@@ -161,7 +161,7 @@ impl Joiner<'_> {
     /// Fails if the `--join` addresses belong to a different cluster than the data directory. The
     /// operator could otherwise believe that the node had joined. Sends no request if one of the
     /// addresses is a known peer.
-    fn check_joined(
+    fn check_join_matches_cluster(
         &self,
         config: &Config,
         known: &Configuration,

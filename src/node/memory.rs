@@ -176,7 +176,7 @@ impl Lookout {
 }
 
 /// Returns the most memory that this process and its descendants may use together.
-pub(crate) fn shared_limit_bytes() -> Option<u64> {
+pub(crate) fn process_tree_limit_bytes() -> Option<u64> {
     let lookout = Lookout::new(Path::new("/"));
     lookout.host_memory().into_iter().chain(lookout.cgroups()).map(|it| it.limit_bytes).min()
 }

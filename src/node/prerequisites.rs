@@ -37,8 +37,8 @@ pub(crate) enum StartError {
 /// SIGTERM and SIGINT have no handlers yet. Either signal therefore ends the wait immediately, even
 /// during a DNS lookup or on a hung mount.
 pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
-    hung_paths::await_response("--data", &config.data);
-    config.tls.iter().for_each(|dir| hung_paths::await_response("--tls", dir));
+    hung_paths::wait_for_file_system("--data", &config.data);
+    config.tls.iter().for_each(|dir| hung_paths::wait_for_file_system("--tls", dir));
     config.check_values().map_err(StartError::Invalid)?;
     // A missing address or directory could also be a typo. A typo is far more likely on a manual
     // first start.
@@ -53,7 +53,7 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
             return Err(StartError::Unavailable(why));
         }
         if logged.is_none() {
-            ignore_reloads();
+            ignore_sighup();
         }
         if logged.as_ref() != Some(&missing) {
             log::warn!("waiting up to {seconds} s to start: {missing}");
@@ -63,13 +63,13 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
         std::thread::sleep(RETRY_PAUSE);
     }
     // Avoid `Config::check`: a repeated DNS lookup could fail temporarily.
-    command_dir_fault(config).map_or(Ok(()), |why| Err(StartError::Invalid(why)))
+    command_dir_type_error(config).map_or(Ok(()), |why| Err(StartError::Invalid(why)))
 }
 
 /// Returns an error message if `--command-dir` responds, but is not a directory.
-fn command_dir_fault(config: &Config) -> Option<String> {
+fn command_dir_type_error(config: &Config) -> Option<String> {
     let (dir, commands) = (config.commands.command_dir.as_ref()?, config.commands.clone());
-    hung_paths::optional("--command-dir", dir, move || commands.fault())?
+    hung_paths::run_with_path_timeout("--command-dir", dir, move || commands.fault())?
 }
 
 /// Describes the first prerequisite that is worth waiting for.
@@ -77,7 +77,7 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
     let listen = &config.listen;
     let addrs: Vec<SocketAddr> = match listen.to_socket_addrs() {
         Ok(addrs) => addrs.collect(),
-        Err(error) if is_temporary(&error) => {
+        Err(error) if is_temporary_dns_error(&error) => {
             return Ok(Some(format!("cannot resolve {listen}: {error}. Check the name server")));
         }
         Err(error) => {
@@ -86,11 +86,11 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
             )));
         }
     };
-    config.check_exposure(&addrs).map_err(StartError::Invalid)?;
+    config.reject_insecure_public_listen(&addrs).map_err(StartError::Invalid)?;
     if !may_be_booting {
         return Ok(None);
     }
-    if addrs.iter().all(is_unassigned) {
+    if addrs.iter().all(is_ip_on_no_interface) {
         return Ok(Some(format!(
             "cannot listen on {listen}: no network interface has this address. Bring the \
              interface up, or set --listen to an address of this host"
@@ -98,7 +98,9 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
     }
     let commands = config.commands.command_dir.as_ref().and_then(|dir| {
         let owned = dir.clone();
-        hung_paths::optional("--command-dir", dir, move || missing_dir("--command-dir", &owned))?
+        hung_paths::run_with_path_timeout("--command-dir", dir, move || {
+            missing_dir("--command-dir", &owned)
+        })?
     });
     Ok(commands.or_else(|| missing_dir("--tls", config.tls.as_ref()?)))
 }
@@ -109,14 +111,14 @@ fn missing_dir(flag: &str, dir: &Path) -> Option<String> {
 }
 
 /// Returns whether a lookup failed with `EAI_AGAIN` or `EAI_SYSTEM` (`getaddrinfo(3)`).
-fn is_temporary(error: &io::Error) -> bool {
+fn is_temporary_dns_error(error: &io::Error) -> bool {
     let text = error.to_string();
     error.raw_os_error().is_some() || TEMPORARY_LOOKUP_ERRORS.iter().any(|it| text.ends_with(it))
 }
 
 /// Returns whether this IP address is missing from all interfaces. Binding a UDP socket occupies no
 /// TCP port.
-fn is_unassigned(addr: &SocketAddr) -> bool {
+fn is_ip_on_no_interface(addr: &SocketAddr) -> bool {
     let mut any_port = *addr;
     any_port.set_port(0);
     UdpSocket::bind(any_port).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
@@ -124,7 +126,7 @@ fn is_unassigned(addr: &SocketAddr) -> bool {
 
 /// Keeps SIGHUP from ending the process. systemd would see a clean exit and would not restart the
 /// node.
-fn ignore_reloads() {
+fn ignore_sighup() {
     if let Err(error) = signal_hook::flag::register(SIGHUP, Arc::default()) {
         log::warn!("cannot handle SIGHUP: {error}");
     }

@@ -50,7 +50,7 @@ use crate::storage::error::{OpenError, advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
-use crate::storage::permissions::write_advice;
+use crate::storage::permissions::write_permission_advice;
 use crate::storage::threads::{BACKGROUND, Event, Opened, Storage, open};
 use crate::tasks::{self, Probe, block_on};
 use crate::transport::dns::Names;
@@ -103,7 +103,7 @@ pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &Equipme
     start_executor();
     let started = file_limit::connections_max(
         files,
-        file_limit::nodes_max(files, config.peers.len()),
+        file_limit::nodes_to_reserve_files_for(files, config.peers.len()),
         config.slots,
     )
     .map_err(Stop::Fault)
@@ -168,7 +168,7 @@ fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Resul
 
 fn explain_open_error(error: &OpenError, data: &Path, nodes: usize) -> String {
     if let OpenError::Io { error: cause, .. } = error
-        && let Some(advice) = write_advice(cause, data)
+        && let Some(advice) = write_permission_advice(cause, data)
     {
         return format!("{error}. {advice}");
     }
@@ -187,7 +187,7 @@ fn explain_open_error(error: &OpenError, data: &Path, nodes: usize) -> String {
 
 /// Scales buffers to the available memory. Logs a message if that memory is less than
 /// `--resident-max`.
-fn scale_to_memory(config: &mut Config) -> (Lookout, RaftConfig) {
+fn scale_buffers_to_memory(config: &mut Config) -> (Lookout, RaftConfig) {
     let lookout = Lookout::new(Path::new("/"));
     let mut raft_config = RaftConfig::new(config.id);
     if let Some(lowest) = lookout.lowest() {
@@ -254,7 +254,7 @@ fn start_replica(
         seed: fastrand::u128(..),
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
-    let [former_bytes, _newest] = storage.snapshots().sizes();
+    let [former_bytes, _newest] = storage.snapshots().two_newest_sizes();
     replica.record_previous_snapshot(former_bytes);
     if let Some(disk) = memory::measure_disk(&config.data) {
         replica.set_lack_of_inodes(disk.lacks_inodes);
@@ -292,12 +292,14 @@ impl Node {
         reserve_threads().map_err(|error| error.to_string())?;
         let tls = certificates::load(&mut config)?;
         let connector = tls.as_ref().map(|tls| tls.connector().clone());
-        let (lookout, raft_config) = scale_to_memory(&mut config);
+        let (lookout, raft_config) = scale_buffers_to_memory(&mut config);
         let options =
             Options { segment_bytes: config.segment_bytes, log_keep_bytes: config.log_keep_bytes };
         let (events, storage_events) = bounded(STORAGE_EVENTS_MAX);
         let Opened { storage, recovered } =
-            hung_paths::required("--data", &config.data, || open_disk(&config, &options, events))?;
+            hung_paths::run_and_warn_if_slow("--data", &config.data, || {
+                open_disk(&config, &options, events)
+            })?;
         let (snapshot, machine) = load_within_memory(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
@@ -309,7 +311,7 @@ impl Node {
         let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
-        replica.identify_callers(ReplyTo::credential);
+        replica.set_credential_lookup(ReplyTo::credential);
         let auth = Arc::new(build_auth(&config, requires_token)?);
         auth.publish_members(&view.configuration);
 
@@ -344,7 +346,7 @@ impl Node {
             &name,
             true,
             Some(&config.data),
-            memory::shared_limit_bytes(),
+            memory::process_tree_limit_bytes(),
         )?;
         let raft_thread = RaftThread {
             output_files: shares_disk.then(|| equipment.files.clone()),
@@ -368,7 +370,7 @@ impl Node {
         let outputs = NodeOutputs::new(live.clone(), files, &place.addrs, connector)?;
         full_output::enable(net.ctx(), Arc::new(outputs));
         let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
-        let socket = open_socket(&config.data, &net);
+        let socket = open_data_dir_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
         Ok(Self {
             config,
@@ -388,8 +390,9 @@ impl Node {
 
     /// Waits for a reason to stop, and then shuts down.
     fn run(mut self, notifier: &Notifier) -> i32 {
-        notifier
-            .notify_ready(probe(Arc::clone(&self.shared.metrics)), || health(&self.shared).is_ok());
+        notifier.notify_ready(build_liveness_probe(Arc::clone(&self.shared.metrics)), || {
+            health(&self.shared).is_ok()
+        });
         let mut certificates = certificates::Monitor::new(&self.shared);
         let polls = certificates.ticker();
         let (verdicts, mut retired) = (self.net.verdicts(), None);
@@ -418,7 +421,7 @@ impl Node {
         notifier.notify_stopping();
         let (code, data) = (self.shut_down(), self.config.data.clone());
         // This deletes the socket.
-        hung_paths::required("--data", &data, || drop(self));
+        hung_paths::run_and_warn_if_slow("--data", &data, || drop(self));
         retired.map_or(code, |why| fatal_exit_code(Some(Err(why))))
     }
 
@@ -445,7 +448,8 @@ impl Node {
         let (repairs, is_retired) =
             (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
         let data = self.config.data.clone();
-        let finish_repairs = move || hung_paths::required("--data", &data, || repairs.finish());
+        let finish_repairs =
+            move || hung_paths::run_and_warn_if_slow("--data", &data, || repairs.finish());
         tasks::spawn(async move {
             if let Some(worker) = worker {
                 let report = worker.stop().await;
@@ -472,7 +476,9 @@ impl Node {
         self.send_control(Control::Quit);
         match self.ended.recv_timeout(CLOSE_TIMEOUT) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
-                hung_paths::required("--data", &self.config.data, || self.repairs.record_log_end());
+                hung_paths::run_and_warn_if_slow("--data", &self.config.data, || {
+                    self.repairs.persist_log_end_at_stop()
+                });
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }
@@ -513,7 +519,7 @@ impl Node {
 
 /// Returns a probe of the Raft thread, the timers and the network threads. The Raft thread runs
 /// even if there is no leader or the disk hangs, so neither triggers the watchdog.
-fn probe(metrics: Arc<Metrics>) -> Probe {
+fn build_liveness_probe(metrics: Arc<Metrics>) -> Probe {
     Box::new(move || {
         let (metrics, turns) = (Arc::clone(&metrics), metrics.turns.count());
         async move {
@@ -549,7 +555,7 @@ fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, Str
 }
 
 /// Opens the Unix socket in the data directory. A failure is not fatal.
-fn open_socket(data: &Path, net: &Net) -> Option<LocalSocket> {
+fn open_data_dir_socket(data: &Path, net: &Net) -> Option<LocalSocket> {
     let log_error = |error| log::info!("cannot create a socket in {}: {error}", data.display());
     LocalSocket::open(data, net.local_addr()).map_err(log_error).ok()
 }
@@ -566,11 +572,11 @@ fn start_worker(
         end_survivors(&config.data);
         return Ok(None);
     }
-    working_directory::check(&config.commands, other_user(config));
+    working_directory::check(&config.commands, command_user_if_different(config));
     let worker = WorkerId::built_in(config.id);
     let guard = std::env::current_exe().map_err(|error| format!("cannot find raftq: {error}"))?;
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
-    if let Some(user) = other_user(config) {
+    if let Some(user) = command_user_if_different(config) {
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
     }
     guard_args.extend(config.commands.flags());
@@ -600,7 +606,7 @@ fn start_worker(
 }
 
 /// Returns the user that runs commands, unless the node runs as the same user.
-fn other_user(config: &Config) -> Option<&User> {
+fn command_user_if_different(config: &Config) -> Option<&User> {
     config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw())
 }
 
@@ -612,7 +618,7 @@ fn build_auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
             "--require-token overrides --insecure: other hosts may use plain text, but need a token"
         );
     }
-    let job_tokens = other_user(config).map(|_| JobTokens::new()).transpose();
+    let job_tokens = command_user_if_different(config).map(|_| JobTokens::new()).transpose();
     let job_tokens = job_tokens.map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
     Ok(Auth::for_startup(trust, requires_token, job_tokens))
 }

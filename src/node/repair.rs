@@ -30,7 +30,7 @@ use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::replica::core::Replica;
 use crate::storage::damage::{Damage, DataFile};
-use crate::storage::log::scrub::{LogScrubber, evict_data_files};
+use crate::storage::log::scrub::{LogScrubber, evict_data_from_page_cache};
 use crate::storage::log::segment_name;
 use crate::storage::snapshot::integrity::FetchedPayloads;
 use crate::storage::threads::{Storage, lower_priority};
@@ -153,8 +153,8 @@ impl Repairs {
     }
 
     /// Records the end of a stopped node's log. A failure loses no data.
-    pub(super) fn record_log_end(&self) {
-        if let Err(error) = self.storage.record_end(STEP_TIMEOUT) {
+    pub(super) fn persist_log_end_at_stop(&self) {
+        if let Err(error) = self.storage.persist_log_end(STEP_TIMEOUT) {
             log::warn!("cannot record the end of the log in the identity file: {error}");
         }
     }
@@ -162,14 +162,15 @@ impl Repairs {
     /// Synchronizes the repair state with the replica. It does not block.
     pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
         let mut damaged = self.status.damaged_peers(clock::ticks());
-        let (restored, is_damaged) = (self.damage.take_restored(), self.damage.is_suspect());
+        let (restored, is_damaged) =
+            (self.damage.take_restored_count(), self.damage.is_damaged_or_unverified());
         damaged.extend(is_damaged.then(|| replica.raft().id()));
         replica.set_damaged_nodes(damaged);
         self.status.is_damaged.set(u64::from(is_damaged));
         if is_damaged {
             let _already_woken = self.reporter.try_send(()).is_err();
         }
-        self.status.files_damaged.set(self.damage.found_count());
+        self.status.files_damaged.set(self.damage.damaged_files_found());
         self.status.files_repaired.add(restored);
         if self.wants_snapshot.load(Ordering::SeqCst) {
             replica.request_snapshot(self.damage.take_abandoned_snapshot());
@@ -192,7 +193,7 @@ impl Throttle {
     }
 
     /// Counts bytes that were read, and sleeps if they were read too fast.
-    fn count(&mut self, bytes: u64) {
+    fn record_bytes_and_pace(&mut self, bytes: u64) {
         self.bytes += bytes;
         if self.bytes >= THROTTLE_BYTES {
             let due = Duration::from_micros(self.bytes * 1_000_000 / self.bytes_per_second);
@@ -227,7 +228,7 @@ impl Repairer {
             let began = clock::monotonic();
             if began >= scrub_at.max(uncached_at) {
                 uncached_at = began + UNCACHED_SCRUB_INTERVAL;
-                if let Err(error) = evict_data_files(&self.directory) {
+                if let Err(error) = evict_data_from_page_cache(&self.directory) {
                     log::warn!("this scrub reads the page cache instead of the disk: {error}");
                 }
             }
@@ -247,12 +248,13 @@ impl Repairer {
     /// damage.
     fn scrub(&self) -> bool {
         let may_continue = || !self.shared.damage.is_damaged() && !self.is_stopping();
-        let rate = if self.shared.damage.is_suspect() { SEARCH_RATE } else { SCRUB_RATE };
+        let rate =
+            if self.shared.damage.is_damaged_or_unverified() { SEARCH_RATE } else { SCRUB_RATE };
         let mut throttle = Throttle::new(rate);
         let mut is_complete = true;
         let mut progress = |bytes| {
             self.shared.status.scrubbed_bytes.add(bytes);
-            throttle.count(bytes);
+            throttle.record_bytes_and_pace(bytes);
             may_continue()
         };
         let snapshots = self.shared.storage.snapshots();
@@ -279,7 +281,9 @@ impl Repairer {
         let mut pause = RETRY_PAUSE_MIN;
         while self.shared.damage.is_damaged() && !self.is_stopping() {
             let began = clock::monotonic();
-            let Err(why) = self.fetch_damaged_payloads().and_then(|()| self.replace_files()) else {
+            let Err(why) =
+                self.fetch_damaged_payloads().and_then(|()| self.snapshot_and_remove_damaged())
+            else {
                 continue;
             };
             // Each attempt reads every payload, so pause for at least as long as the attempt took.
@@ -296,7 +300,7 @@ impl Repairer {
         self.fetched = None;
     }
 
-    fn image(&self) -> Result<Machine, String> {
+    fn clone_state_machine(&self) -> Result<Machine, String> {
         block_on(replica_queries::look(&self.ctx, |look| look.machine.clone()))
             .map_err(|no| no.message)
     }
@@ -306,18 +310,18 @@ impl Repairer {
         let mut throttle = Throttle::new(SEARCH_RATE);
         let mut unreachable = BTreeSet::new();
         let mut missing: Option<(JobId, StoredPart, u64)> = None;
-        let image = self.image()?;
+        let image = self.clone_state_machine()?;
         for (job, part, stored) in image.stored_parts() {
             if self.is_stopping() {
                 return Err("the node is stopping".into());
             }
-            throttle.count(stored.bytes() as u64);
+            throttle.record_bytes_and_pace(stored.bytes() as u64);
             if job.read_part(part).is_some() {
                 continue;
             }
             // Since the image was taken, the job may have been purged and its segment may have been
             // released.
-            let current = self.image()?.job(job.id).cloned();
+            let current = self.clone_state_machine()?.job(job.id).cloned();
             let Some(job) = current.filter(|job| job.read_part(part).is_none()) else { continue };
             if !self.fetch_payload(&job, part, &mut unreachable)? {
                 missing.get_or_insert((job.id, part, 0)).2 += 1;
@@ -371,11 +375,18 @@ impl Repairer {
                     unreachable.insert(peer);
                     None
                 });
-            let Some(copy) = copy.filter(|copy| job.has_part(part, copy)) else { continue };
+            let Some(copy) = copy.filter(|copy| job.matches_part_hash(part, copy)) else {
+                continue;
+            };
             let failed = |error| format!("a fetched payload cannot be written: {error}");
             let fetched = match self.fetched.take() {
                 Some(fetched) => fetched,
-                None => self.shared.storage.snapshots().create_fetched().map_err(failed)?,
+                None => self
+                    .shared
+                    .storage
+                    .snapshots()
+                    .create_fetched_payloads_file()
+                    .map_err(failed)?,
             };
             self.fetched.insert(fetched).replace(payload, &copy).map_err(failed)?;
             self.shared.status.payloads_fetched.raise();
@@ -386,7 +397,7 @@ impl Repairer {
     }
 
     /// Requests a snapshot, and then removes the damaged files that have become obsolete.
-    fn replace_files(&self) -> Result<(), String> {
+    fn snapshot_and_remove_damaged(&self) -> Result<(), String> {
         let Repairs { damage, wants_snapshot, .. } = &*self.shared;
         let mut files = damage.files();
         self.remove_obsolete(&mut files)?;
@@ -398,7 +409,10 @@ impl Repairer {
             self.shared.storage.retire_segment(segment);
             self.wait_until("the entries in a damaged segment have not been applied", || {
                 let applied = self.ctx.metrics().applied_index.value();
-                Ok(self.log.release_index(segment).is_some_and(|index| index.0 <= applied))
+                Ok(self
+                    .log
+                    .snapshot_index_for_release(segment)
+                    .is_some_and(|index| index.0 <= applied))
             })?;
         }
         wants_snapshot.store(true, Ordering::SeqCst);

@@ -51,14 +51,14 @@ struct Link {
 impl Notifier {
     /// Starts notifying if `NOTIFY_SOCKET` is set. An unreachable manager is not fatal.
     pub(crate) fn start() -> Self {
-        let name = manager_name();
+        let name = notify_socket_from_env();
         let log_error =
             |error| log::warn!("cannot notify the service manager: NOTIFY_SOCKET: {error}");
         Self(name.and_then(|name| Link::open(&name).map_err(log_error).ok()))
     }
 
     /// Returns whether a manager is listening, which then waits for as long as a shutdown takes.
-    pub(crate) fn can_extend_stop(&self) -> bool {
+    pub(crate) fn can_extend_stop_timeout(&self) -> bool {
         self.0.is_some()
     }
 
@@ -87,19 +87,19 @@ impl Notifier {
     }
 }
 
-fn manager_name() -> Option<OsString> {
+fn notify_socket_from_env() -> Option<OsString> {
     env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 /// Returns whether a service manager started this process and expects notifications.
 pub(super) fn has_manager() -> bool {
-    manager_name().is_some()
+    notify_socket_from_env().is_some()
 }
 
 /// Extends the start timeout and sets the status, before a [`Notifier`] exists.
 pub(super) fn notify_waiting(status: &str) {
     // `Notifier::start` logs an invalid socket name.
-    if let Some(link) = manager_name().and_then(|name| Link::new(&name).ok()) {
+    if let Some(link) = notify_socket_from_env().and_then(|name| Link::new(&name).ok()) {
         link.notify(&format!("{EXTEND_START_TIMEOUT}\nSTATUS={}", status.replace('\n', " ")));
     }
 }
@@ -120,11 +120,13 @@ impl Link {
         let link = Arc::new(Self::new(name)?);
         link.notify(&format!("{EXTEND_START_TIMEOUT}\nSTATUS=starting"));
         let reporter = Arc::clone(&link);
-        std::thread::Builder::new().name("notify".into()).spawn(move || reporter.report())?;
+        std::thread::Builder::new()
+            .name("notify".into())
+            .spawn(move || reporter.run_notification_loop())?;
         Ok(link)
     }
 
-    fn report(&self) {
+    fn run_notification_loop(&self) {
         let interval = watchdog_interval();
         let pause = interval.map_or(PAUSE_MAX, |it| PAUSE_MAX.min(it / REPORTS_PER_INTERVAL));
         let mut probing = None;
@@ -132,14 +134,16 @@ impl Link {
             std::thread::sleep(pause);
             match self.probe.get() {
                 None => self.notify(EXTEND_START_TIMEOUT),
-                Some(probe) => self.report_progress(probe, &mut probing, interval.is_some()),
+                Some(probe) => {
+                    self.notify_if_probe_completed(probe, &mut probing, interval.is_some())
+                }
             }
         }
     }
 
     /// If the last probe has completed, reports that and starts the next. A probe runs on
     /// async-std's executor, so it also checks the socket threads.
-    fn report_progress(
+    fn notify_if_probe_completed(
         &self,
         probe: &Probe,
         probing: &mut Option<JoinHandle<()>>,
@@ -212,7 +216,7 @@ mod tests {
         });
         let mut probing = None;
         let mut report = || {
-            link.report_progress(&probe, &mut probing, true);
+            link.notify_if_probe_completed(&probe, &mut probing, true);
             let next = || {
                 let mut bytes = [0; 64];
                 let count = inbox.recv(&mut bytes).ok()?;

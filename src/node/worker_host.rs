@@ -38,17 +38,22 @@ impl NodeHost {
             .local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self { bulk_client: client.sibling(), client, shared, is_retired: Arc::default() })
+        Ok(Self {
+            bulk_client: client.clone_with_new_connections(),
+            client,
+            shared,
+            is_retired: Arc::default(),
+        })
     }
 
     /// Returns a client with its own connections, whose requests cannot delay heartbeats.
     pub(super) fn new_client(&self) -> Client {
-        self.client.sibling()
+        self.client.clone_with_new_connections()
     }
 
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
     /// request may be sent.
-    fn announce(&self, request: &Request) -> bool {
+    fn announce_registration(&self, request: &Request) -> bool {
         let (Request::RegisterWorker(new) | Request::RegisterProcess(new, _)) = request else {
             return true;
         };
@@ -69,8 +74,9 @@ impl Host for NodeHost {
             // The client would otherwise wait for a silent leader that the node has already left.
             self.client.set_leader_hint(self.shared.view.load().leader.as_ref());
         }
-        let must_wait = needs_ready(&request) && !winds_down && !self.shared.view.load().ready;
-        if must_wait || !self.announce(&request) {
+        let must_wait =
+            requires_ready_node(&request) && !winds_down && !self.shared.view.load().ready;
+        if must_wait || !self.announce_registration(&request) {
             return ready(Err(not_ready(&request))).boxed();
         }
         let client = if request.is_bulky() { &self.bulk_client } else { &self.client }.clone();
@@ -80,7 +86,7 @@ impl Host for NodeHost {
 
 /// Returns whether a request needs a ready node. A worker must not send heartbeats while its
 /// replica has no leader. The worker would be assigned jobs but never receive them.
-pub(crate) fn needs_ready(request: &Request) -> bool {
+pub(crate) fn requires_ready_node(request: &Request) -> bool {
     matches!(
         request,
         Request::RegisterWorker(_) | Request::RegisterProcess(..) | Request::Heartbeat { .. }

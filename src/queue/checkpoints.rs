@@ -68,7 +68,7 @@ impl Checkpoints {
     }
 
     /// Returns the number of checkpoints, and the bytes of their values.
-    pub(in crate::queue) fn totals(&self) -> (usize, usize) {
+    pub(in crate::queue) fn count_and_value_bytes(&self) -> (usize, usize) {
         (self.records.len(), self.value_bytes)
     }
 

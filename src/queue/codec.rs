@@ -33,10 +33,10 @@ pub enum DecodeError {
 /// Encodes a command deterministically.
 #[must_use]
 pub fn encode(stamped: &Stamped) -> Bytes {
-    codec_fast_path::encode(stamped).unwrap_or_else(|| encode_any(stamped))
+    codec_fast_path::encode(stamped).unwrap_or_else(|| encode_with_serde(stamped))
 }
 
-fn encode_any(stamped: &Stamped) -> Bytes {
+fn encode_with_serde(stamped: &Stamped) -> Bytes {
     let mut bytes = Vec::with_capacity(64 + bodies_bytes(&stamped.command));
     let mut serializer = rmp_serde::Serializer::new(&mut bytes);
     StampedForm(stamped).serialize(&mut serializer).expect("a command fits MessagePack");
@@ -66,11 +66,11 @@ fn bodies_bytes(command: &Command) -> usize {
 pub fn decode(bytes: &Bytes) -> Result<Stamped, DecodeError> {
     match codec_fast_path::decode(bytes) {
         Some(stamped) => Ok(stamped),
-        None => decode_any(bytes),
+        None => decode_with_serde(bytes),
     }
 }
 
-fn decode_any(bytes: &Bytes) -> Result<Stamped, DecodeError> {
+fn decode_with_serde(bytes: &Bytes) -> Result<Stamped, DecodeError> {
     unpack_seed(bytes, Structs::Either, StampedSeed { bytes }).map_err(DecodeError::from_pack_error)
 }
 
@@ -290,14 +290,14 @@ impl<'de> Visitor<'de> for &mut NewJobSeed<'_> {
             DecodedBody::Payload(payload) => Body::Payload(self.bytes.slice_ref(payload)),
         };
         let options =
-            seq.next_element::<Known>()?.map(|Known(options)| self.share_options(options));
+            seq.next_element::<Known>()?.map(|Known(options)| self.reuse_previous_options(options));
         Ok(NewJob { id, queue, body, options })
     }
 }
 
 impl NewJobSeed<'_> {
     /// Reuses the previous job's options if they equal `options`.
-    fn share_options(&mut self, options: Options) -> Arc<Options> {
+    fn reuse_previous_options(&mut self, options: Options) -> Arc<Options> {
         match &self.options {
             Some(former) if **former == options => Arc::clone(former),
             Some(_) | None => Arc::clone(self.options.insert(Arc::new(options))),
@@ -419,13 +419,13 @@ mod tests {
             change in any::<(prop::sample::Index, u8)>(),
         ) {
             let bytes = encode(&stamped);
-            prop_assert_eq!(&bytes, &encode_any(&stamped));
+            prop_assert_eq!(&bytes, &encode_with_serde(&stamped));
             prop_assert_eq!(decode(&bytes), Ok(stamped));
             let mut changed = bytes.to_vec();
             let at = change.0.index(changed.len());
             changed[at] = change.1;
             let changed = Bytes::from(changed);
-            prop_assert_eq!(decode(&changed), decode_any(&changed));
+            prop_assert_eq!(decode(&changed), decode_with_serde(&changed));
         }
     }
 }

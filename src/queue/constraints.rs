@@ -96,7 +96,7 @@ impl From<LineFlags> for StoredLineFlags {
 }
 
 impl Constraints {
-    pub(in crate::queue) fn fold(&self, fold: &mut Fold) {
+    pub(in crate::queue) fn add_to_digest(&self, fold: &mut Fold) {
         let Self {
             blocked_until_ms,
             deadline_ms,
@@ -149,7 +149,7 @@ impl Job {
         self.extra.as_ref().and_then(|it| it.constraints.as_deref().copied()).unwrap_or_default()
     }
 
-    pub(in crate::queue) fn with_constraints(&mut self, change: impl FnOnce(&mut Constraints)) {
+    pub(in crate::queue) fn modify_constraints(&mut self, change: impl FnOnce(&mut Constraints)) {
         let before = self.constraints();
         let mut after = before;
         change(&mut after);
@@ -160,17 +160,17 @@ impl Job {
     }
 
     /// Sets [`LineFlags::is_shared`] on a pending job that is new or has changed.
-    pub(in crate::queue) fn choose_line(&mut self, level: Level) {
+    pub(in crate::queue) fn update_shared_line_flag(&mut self, level: Level) {
         if self.extra.is_some() && self.status == Status::Pending && level >= Level::PLACEMENT {
-            let is_shared = !self.size().is_plain();
-            self.with_constraints(|it| it.line.is_shared = is_shared);
+            let is_shared = !self.size().is_one_slot_without_needs();
+            self.modify_constraints(|it| it.line.is_shared = is_shared);
         }
     }
 
     /// See [`Lane::size`](crate::queue::index::ready_lines::Lane::size).
     pub(in crate::queue) fn line_size(&self) -> Size {
         let size = self.size();
-        if !size.is_plain() && self.constraints().line.is_shared {
+        if !size.is_one_slot_without_needs() && self.constraints().line.is_shared {
             size.rounded_down()
         } else {
             size
@@ -183,7 +183,7 @@ impl Job {
             return;
         }
         let status = self.status;
-        self.with_constraints(|it| {
+        self.modify_constraints(|it| {
             if status != Status::Pending {
                 (it.blocked_until_ms, it.awaits_retries, it.retried_at) = (None, false, None);
                 it.awaits_key = false;

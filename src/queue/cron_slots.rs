@@ -118,16 +118,16 @@ fn next_by_elapsed_time(fields: &Fields, zone: &TimeZone, after: Timestamp) -> O
 /// Returns the first matching time after `shown`, ignoring time zones.
 fn next_local_time(fields: &Fields, shown: DateTime) -> Option<DateTime> {
     let today = shown.date();
-    if has_date(fields, today)
-        && let Some(time) = next_time(fields, Some(shown.time()))
+    if date_matches_fields(fields, today)
+        && let Some(time) = next_time_of_day(fields, Some(shown.time()))
     {
         return Some(DateTime::from_parts(today, time));
     }
     let last = today.year().checked_add(YEARS_MAX)?;
     let mut date = today.tomorrow().ok()?;
     while date.year() <= last {
-        if has_date(fields, date) {
-            return Some(DateTime::from_parts(date, next_time(fields, None)?));
+        if date_matches_fields(fields, date) {
+            return Some(DateTime::from_parts(date, next_time_of_day(fields, None)?));
         }
         let has_month = fields.months >> date.month() & 1 == 1;
         let next = if has_month { date.tomorrow() } else { date.last_of_month().tomorrow() };
@@ -136,14 +136,14 @@ fn next_local_time(fields: &Fields, shown: DateTime) -> Option<DateTime> {
     None
 }
 
-fn has_date(fields: &Fields, date: Date) -> bool {
+fn date_matches_fields(fields: &Fields, date: Date) -> bool {
     let part = |value: i8| u8::try_from(value).unwrap_or_default();
     let weekday = date.weekday().to_sunday_zero_offset();
     fields.has_day(part(date.month()), part(date.day()), part(weekday), part(date.days_in_month()))
 }
 
 /// Returns the first matching time of day. If `after` is set, the result is later than `after`.
-fn next_time(fields: &Fields, after: Option<Time>) -> Option<Time> {
+fn next_time_of_day(fields: &Fields, after: Option<Time>) -> Option<Time> {
     let lowest = |bits: u64, from: u32| {
         let bits = bits.checked_shr(from).unwrap_or_default();
         (bits != 0).then(|| from + bits.trailing_zeros())

@@ -288,11 +288,11 @@ impl Job {
     /// is damaged or the job was purged after this image was taken.
     #[must_use]
     pub fn whole(&self) -> Option<Whole<'_>> {
-        self.body.whole(|body| self.has_body(body))
+        self.body.whole(|body| self.matches_body_hash(body))
     }
 
     /// Returns whether `body` matches the hash of the body that was submitted.
-    pub(crate) fn has_body(&self, body: &[u8]) -> bool {
+    pub(crate) fn matches_body_hash(&self, body: &[u8]) -> bool {
         job_content(&self.queue, self.kind, body, self.submitted_options()) == self.content
     }
 
@@ -389,7 +389,7 @@ impl Job {
             extra.held_ms.is_some()
                 || extra.is_tied_up()
                 || extra.blocked_until_ms().is_some()
-                || extra.awaits_key()
+                || extra.awaits_unique_key()
         };
         self.status == Status::Pending && self.extra.as_ref().is_some_and(is_held)
     }
@@ -424,7 +424,7 @@ impl Job {
     }
 
     /// Returns whether the job is a callback that is still counting its members.
-    pub(in crate::queue) fn counts_members(&self) -> bool {
+    pub(in crate::queue) fn is_counting_members(&self) -> bool {
         self.members().is_some_and(|it| !it.released || self.constraints().counts_members)
     }
 
@@ -432,7 +432,7 @@ impl Job {
     /// members to detect later retries.
     pub(in crate::queue) fn release_callback(&mut self, counts_members: bool) {
         self.with_members(|members| members.released = true);
-        self.with_constraints(|it| {
+        self.modify_constraints(|it| {
             (it.counts_members, it.awaits_retries) = (counts_members, false)
         });
     }
@@ -519,7 +519,7 @@ impl Job {
     /// payload are shared, not copied.
     #[must_use]
     pub fn view(&self, whole: bool) -> JobView {
-        let view = whole.then(|| self.with_output(self.view_here(true))).flatten();
+        let view = whole.then(|| self.add_output_to_view(self.view_here(true))).flatten();
         view.map_or_else(|| self.view_here(whole), |view| JobView { body: self.unpacked(), ..view })
     }
 

@@ -147,7 +147,7 @@ impl Extra {
     }
 
     /// See [`Constraints::awaits_key`].
-    pub(in crate::queue) fn awaits_key(&self) -> bool {
+    pub(in crate::queue) fn awaits_unique_key(&self) -> bool {
         self.constraints.as_ref().is_some_and(|it| it.awaits_key)
     }
 
@@ -260,10 +260,10 @@ impl Extra {
             fold.u8(b'i').u64(u64::from(*interrupted));
         }
         if let Some(constraints) = constraints {
-            constraints.fold(&mut fold);
+            constraints.add_to_digest(&mut fold);
         }
         if let Some(options) = options.as_ref().filter(|options| options.has_annotations()) {
-            fold_annotations(options, &mut fold);
+            hash_annotations(options, &mut fold);
         }
         if let Some(output) = output {
             output.fold(&mut fold);
@@ -285,14 +285,14 @@ impl Extra {
             fold.u8(b'I');
         }
         if submitted.is_some() {
-            fold_corrected(options.as_deref().unwrap_or(Options::NONE), &mut fold);
+            hash_updatable_options(options.as_deref().unwrap_or(Options::NONE), &mut fold);
         }
         Content::of(&fold)
     }
 }
 
 /// Hashes the options that an update can change.
-fn fold_corrected(options: &Options, fold: &mut Fold) {
+fn hash_updatable_options(options: &Options, fold: &mut Fold) {
     let size = options.size();
     fold.u8(b'S').u8(options.priority).u64(options.timeout_ms.unwrap_or_default());
     fold.bytes(options.tags.joined().as_bytes());
@@ -300,7 +300,7 @@ fn fold_corrected(options: &Options, fold: &mut Fold) {
 }
 
 /// Hashes the options that are not part of a job's identity.
-pub(in crate::queue) fn fold_annotations(options: &Options, fold: &mut Fold) {
+pub(in crate::queue) fn hash_annotations(options: &Options, fold: &mut Fold) {
     fold.u8(b'a').bytes(options.after.order()).u64(options.meta.as_map().len() as u64);
     for (name, value) in options.meta.iter() {
         fold.bytes(name.as_bytes()).bytes(value.as_bytes());

@@ -100,13 +100,13 @@ impl Job {
     }
 
     /// Returns the length of the output if reading it may need the disk, and otherwise 0.
-    pub(crate) fn stored_output_len(&self) -> usize {
+    pub(crate) fn on_disk_output_len(&self) -> usize {
         self.stored_part(StoredPart::Output).map_or(0, |stored| stored.bytes())
     }
 
     /// Adds the kept output to a view, and may block on a disk read. Returns `None` if the output
     /// is unreadable.
-    pub(crate) fn with_output(&self, view: JobView) -> Option<JobView> {
+    pub(crate) fn add_output_to_view(&self, view: JobView) -> Option<JobView> {
         let Some(kept) = self.kept_output() else { return Some(view) };
         let (output, layout) = (kept.read()?, kept.layout.clone());
         Some(JobView { output, layout, output_cut: kept.is_cut, ..view })
@@ -133,9 +133,9 @@ impl Job {
     }
 
     /// Returns whether `copy` matches the hash of a part of the job.
-    pub(crate) fn has_part(&self, part: StoredPart, copy: &[u8]) -> bool {
+    pub(crate) fn matches_part_hash(&self, part: StoredPart, copy: &[u8]) -> bool {
         match part {
-            StoredPart::Payload => self.has_body(copy),
+            StoredPart::Payload => self.matches_body_hash(copy),
             StoredPart::Output => {
                 self.kept_output().is_some_and(|kept| kept.content == content_hash(copy))
             }

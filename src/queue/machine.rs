@@ -220,7 +220,7 @@ impl Machine {
     /// Panics if `index` does not follow the last applied index, because the log has no gaps (Raft
     /// paper §5.3).
     pub fn apply(&mut self, index: Index, command: &Stamped) -> Applied {
-        self.advance(index);
+        self.advance_applied_index(index);
         self.now = self.now.max(command.now);
         self.postponed.0.clear();
         self.ended_work.0.clear();
@@ -239,7 +239,7 @@ impl Machine {
         } else {
             self.execute(&command.command, &mut events)
         };
-        self.dependencies.end_search();
+        self.dependencies.drop_search_cache();
         let is_mid_operation = self.advance_bulk(&mut events);
         if !is_mid_operation {
             self.process_notifications(&mut events);
@@ -290,7 +290,7 @@ impl Machine {
             Command::RegisterWorker(registration) => {
                 Outcome::Registered(self.register(registration, None, events))
             }
-            Command::RegisterProcess(new, claim) => self.register_process(new, claim, events),
+            Command::RegisterProcess(new, claim) => self.register_with_leases(new, claim, events),
             Command::GrowLeases(leases) => {
                 leases.iter().for_each(|&(job, fence, ms)| self.grant_lease(job, fence, ms));
                 Outcome::Ticked
@@ -350,14 +350,16 @@ impl Machine {
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
-            Command::RetryJob(ids) => self.retry_checking_arrays(ids, RetryMode::default(), events),
+            Command::RetryJob(ids) => {
+                self.retry_unless_elements_omitted(ids, RetryMode::default(), events)
+            }
             Command::RetryJobIgnoringAfter(ids) => {
                 let mode = RetryMode { ignores_after: true, restarts: false };
-                self.retry_checking_arrays(ids, mode, events)
+                self.retry_unless_elements_omitted(ids, mode, events)
             }
             &Command::RestartJob(ref ids, ignores_after) => {
                 let mode = RetryMode { ignores_after, restarts: true };
-                self.retry_checking_arrays(ids, mode, events)
+                self.retry_unless_elements_omitted(ids, mode, events)
             }
             Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
                 ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
@@ -366,11 +368,15 @@ impl Machine {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
             Command::DropJob(ids) => {
-                Outcome::Purged(ids.iter().map(|id| self.drop_job(*id)).collect())
+                Outcome::Purged(ids.iter().map(|id| self.purge_to_free_space(*id)).collect())
             }
-            Command::ExtendAttempt(extension) => Outcome::ProgressNoted(self.extend(extension)),
+            Command::ExtendAttempt(extension) => {
+                Outcome::ProgressNoted(self.extend_attempt_deadline(extension))
+            }
             Command::ExpireAttempts(attempts) => {
-                attempts.iter().for_each(|(job, fence)| self.expire(*job, *fence, events));
+                attempts
+                    .iter()
+                    .for_each(|(job, fence)| self.expire_overdue_attempt(*job, *fence, events));
                 Outcome::Ticked
             }
             Command::MarkDraining(workers) => {
@@ -388,7 +394,7 @@ impl Machine {
                 Outcome::Purged(ids.iter().map(|id| self.purge(*id)).collect())
             }
             Command::ChangeWorker(worker, intake) => {
-                Outcome::WorkerChanged(self.change_worker(worker, *intake))
+                Outcome::WorkerChanged(self.set_worker_intake(worker, *intake))
             }
             Command::ReportProgress(report) => Outcome::ProgressNoted(self.apply_progress(report)),
             Command::AddCron(add) => Outcome::CronAdded(self.add_cron(add)),
@@ -401,7 +407,7 @@ impl Machine {
             }
             Command::CloseBatch(callback) => Outcome::BatchClosed(self.close_batch(*callback)),
             Command::ChangeKeys(change) => Outcome::KeysChanged(self.change_tokens(change)),
-            Command::StageJobs(part) => Outcome::Bulk(self.stage(part)),
+            Command::StageJobs(part) => Outcome::Bulk(self.stage_bulk_ids(part)),
             Command::RunStaged(run) => Outcome::Bulk(self.run_staged(*run)),
             Command::By(..) => unreachable!("`Command::By` cannot be nested"),
         }
@@ -433,11 +439,11 @@ impl Machine {
     /// # Panics
     /// Panics if `index` does not follow the last applied index.
     pub fn apply_noop(&mut self, index: Index) {
-        self.advance(index);
+        self.advance_applied_index(index);
         self.record_digest();
     }
 
-    fn advance(&mut self, index: Index) {
+    fn advance_applied_index(&mut self, index: Index) {
         assert_eq!(index, self.applied.next(), "entries are applied in order");
         self.applied = index;
     }
@@ -533,13 +539,13 @@ impl Machine {
     /// excludes payloads on disk. Spares never count, because they yield their space.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
-        match self.counts_only_memory() {
+        match self.limit_excludes_disk_bytes() {
             true => self.memory_bytes() - self.indexes.results().spare_memory_bytes(),
             false => self.bytes(),
         }
     }
 
-    fn counts_only_memory(&self) -> bool {
+    fn limit_excludes_disk_bytes(&self) -> bool {
         self.level >= Level::STORED
     }
 
@@ -578,7 +584,7 @@ impl Machine {
 
     /// Returns whether adding this job would exceed the resident limit.
     pub(in crate::queue) fn is_full_for(&self, new: &NewJob) -> bool {
-        let stored = if self.counts_only_memory() { job::stored_bytes_of(new) } else { 0 };
+        let stored = if self.limit_excludes_disk_bytes() { job::stored_bytes_of(new) } else { 0 };
         let weight = job::weight(new) - stored;
         self.resident_bytes().saturating_add(weight) > self.limits.resident_bytes_max
     }
@@ -591,7 +597,7 @@ impl Machine {
             && new
                 .options
                 .as_ref()
-                .is_none_or(|it| it.replace || self.holder_of(&new.queue, it).is_none())
+                .is_none_or(|it| it.replace || self.unique_key_holder_for(&new.queue, it).is_none())
     }
 
     /// Iterates by name over the queues that have jobs or rules.
@@ -640,11 +646,11 @@ impl Machine {
         let sum =
             sum.wrapping_add(self.leases.digest_sum()).wrapping_add(self.calendar.digest_sum());
         let sum = sum.wrapping_add(self.allocations.digest_sum());
-        Digest(sum.wrapping_add(self.bulk.digest_sum()).wrapping_add(self.scalars_hash()))
+        Digest(sum.wrapping_add(self.bulk.digest_sum()).wrapping_add(self.scalar_fields_hash()))
     }
 
     /// Hashes the fields that belong to no other record.
-    fn scalars_hash(&self) -> u128 {
+    fn scalar_fields_hash(&self) -> u128 {
         let Limits {
             finished_count_max,
             finished_age_ms_max,
@@ -710,9 +716,9 @@ impl Machine {
         let job = Arc::make_mut(slot);
         change(job);
         job.drop_stale_constraints();
-        job.choose_line(self.level);
+        job.update_shared_line_flag(self.level);
         self.indexes.enter(job);
-        self.indexes.move_member(job, member, self.now);
+        self.indexes.update_group_membership(job, member, self.now);
         if job.status == Status::Running
             && is_attached
             && let Some(run) = &job.run
@@ -726,7 +732,7 @@ impl Machine {
             && let Some(grant) = self.allocations.grant_of(id)
             && (self.stopping.get(id).is_none() || is_planted(Bug::DeviceFreedOnCancel))
         {
-            self.registry.invalidate_room(&grant.worker);
+            self.registry.invalidate_cached_room(&grant.worker);
             self.allocations.remove(id);
         }
         if waited != job.waits() {
@@ -746,7 +752,7 @@ impl Machine {
             self.relations.update_dependent(job);
             self.on_reader_state_change(id, was, now);
         }
-        self.summarize_line_of(id, sequence);
+        self.precompute_line_skyline(id, sequence);
     }
 
     /// Adds a job.
@@ -755,12 +761,12 @@ impl Machine {
     /// Panics if a job with this id exists.
     pub(in crate::queue) fn insert(&mut self, job: Job) {
         self.indexes.enter(&job);
-        self.indexes.move_member(&job, None, self.now);
+        self.indexes.update_group_membership(&job, None, self.now);
         if job.ending.is_some() {
             // The job finished earlier, not in this entry.
             self.indexes.take_touched();
         }
-        self.lock_until_end(&job);
+        self.lock_key_until_job_ends(&job);
         self.dependencies.add(&job);
         if job.status == Status::Running
             && self.leases.detachment(job.id).is_none()
@@ -785,7 +791,7 @@ impl Machine {
         let status = end.status;
         assert!(status.is_final(), "{} is not a final status", status.as_str());
         let order = self.next_finish_order;
-        let ending = end.at(order, self.wall());
+        let ending = end.at(order, self.applied_wall_time());
         self.next_finish_order += 1;
         let (mut batch, mut is_of_cron) = (None, false);
         self.change_job(id, |job| {
@@ -797,7 +803,7 @@ impl Machine {
         if is_of_cron {
             self.ended_cron_jobs.push(EndedCronJob::new(id));
         }
-        self.unlock_ended(id);
+        self.unlock_key_of_finished_job(id);
         self.schedule_notification(id, status, order, batch);
         events.push(Event::Ended { job: id, status });
     }

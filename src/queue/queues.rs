@@ -6,7 +6,7 @@ use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::digest::Fold;
-use crate::queue::index::groups::fold_rules;
+use crate::queue::index::groups::hash_group_rules;
 use crate::queue::job::{Job, Kind};
 use crate::types::{Millis, QueueName};
 
@@ -217,7 +217,7 @@ impl Rules {
             .u64(*next_start_us)
             .u8(u8::from(*rests));
         if !per_group.is_empty() {
-            fold_rules(*per_group, record.u8(b'g'));
+            hash_group_rules(*per_group, record.u8(b'g'));
         }
         let Some(Retaining { rule, scanned, until, wakes_ms }) = retain else {
             return record.finish();

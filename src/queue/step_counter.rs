@@ -9,7 +9,7 @@ thread_local! {
     static STEPS: Cell<u64> = const { Cell::new(0) };
 }
 
-pub(in crate::queue) fn count() {
+pub(in crate::queue) fn count_one_step() {
     STEPS.set(STEPS.get() + 1);
 }
 

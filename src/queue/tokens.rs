@@ -44,7 +44,7 @@ impl Token {
     }
 
     /// Returns the permissions that the token grants.
-    pub(crate) fn to_pass(&self) -> Pass {
+    pub(crate) fn granted_permissions(&self) -> Pass {
         let new = &self.new;
         Pass {
             name: new.name.as_str().into(),
@@ -146,7 +146,7 @@ impl Keys {
     }
 
     /// Returns `true` only if this cluster certainly never issued the token id.
-    pub(crate) fn is_foreign(&self, id: TokenId) -> bool {
+    pub(crate) fn was_never_issued(&self, id: TokenId) -> bool {
         let uses_tokens = self.is_required || !self.tokens.is_empty();
         (self.revocations.is_complete || !uses_tokens)
             && !self.tokens.contains_key(&id)
@@ -161,7 +161,7 @@ impl Keys {
     ///
     /// A new cluster requires tokens from the start if its level supports tokens. An upgraded
     /// cluster rises one level at a time, and does not start to require tokens.
-    pub(crate) fn at_level(&self, from: Level, to: Level) -> Self {
+    pub(crate) fn after_level_change(&self, from: Level, to: Level) -> Self {
         const { assert!(Level::KEYS.0 > Level::FIRST.0 + 1, "only bootstrap jumps to KEYS") }
         let is_founding = from == Level::FIRST && to >= Level::KEYS;
         let mut revocations = self.revocations.clone();
@@ -258,13 +258,13 @@ impl Machine {
     /// Updates the token state for a new level of the cluster.
     pub(in crate::queue) fn upgrade_tokens(&mut self, level: Level) {
         if level != self.level {
-            self.keys = self.keys.at_level(self.level, level).into();
+            self.keys = self.keys.after_level_change(self.level, level).into();
         }
     }
 
     /// Returns whether the current command's token is denied access to a job's queue. Such a job is
     /// treated as if it did not exist.
-    pub(in crate::queue) fn is_hidden(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn is_hidden_from_caller(&self, id: JobId) -> bool {
         let Some(token) = self.by.as_ref().and_then(|by| by.token) else { return false };
         let is_allowed = |queue| self.keys.get(&token).is_some_and(|token| token.allows(queue));
         self.level >= Level::ACCESS && self.jobs.get(&id).is_some_and(|job| !is_allowed(&job.queue))
@@ -285,7 +285,7 @@ impl Machine {
     }
 
     /// Returns the command that a new job would replace, if `token` may not change that command.
-    pub(crate) fn denied_replacement(&self, token: &Token, new: &NewJob) -> Option<JobId> {
+    pub(crate) fn denied_replacement_target(&self, token: &Token, new: &NewJob) -> Option<JobId> {
         let options = new.options.as_ref().filter(|it| it.replace && !self.is_known(new.id))?;
         self.jobs_to_replace(new, options)
             .ok()?
@@ -295,7 +295,7 @@ impl Machine {
     }
 
     pub(in crate::queue) fn change_tokens(&mut self, change: &KeyChange) -> KeyOutcome {
-        let next = match self.keys.with_change(change, self.level, self.wall()) {
+        let next = match self.keys.with_change(change, self.level, self.applied_wall_time()) {
             Ok(next) => next,
             Err(outcome) => return outcome,
         };
@@ -323,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_token_is_foreign_only_if_every_revocation_is_known() {
-        let founded = |level| Keys::default().at_level(Level::FIRST, level);
-        assert!(founded(Level::ACCESS).is_foreign(id(1)));
-        let upgraded = founded(Level::MEMBERS).at_level(Level::MEMBERS, Level::ACCESS);
-        assert!(!upgraded.is_foreign(id(1)), "it may have been revoked before the upgrade");
-        let never_closed = Keys::default().at_level(Level::MEMBERS, Level::ACCESS);
+    fn unknown_token_is_from_another_cluster_only_if_revocations_are_known() {
+        let founded = |level| Keys::default().after_level_change(Level::FIRST, level);
+        assert!(founded(Level::ACCESS).was_never_issued(id(1)));
+        let upgraded = founded(Level::MEMBERS).after_level_change(Level::MEMBERS, Level::ACCESS);
+        assert!(!upgraded.was_never_issued(id(1)), "it may have been revoked before the upgrade");
+        let never_closed = Keys::default().after_level_change(Level::MEMBERS, Level::ACCESS);
         let closed = never_closed.with_change(&KeyChange::Required(true), Level::ACCESS, Millis(0));
-        assert!(closed.unwrap().is_foreign(id(1)));
+        assert!(closed.unwrap().was_never_issued(id(1)));
     }
 
     #[test]
@@ -345,6 +345,6 @@ mod tests {
         assert!(revocations.add_certificate(certificate(0)));
         assert!(revocations.add_certificate(certificate(1)), "it is revoked already");
         assert!(!revocations.add_certificate(certificate(REVOKED_MAX)));
-        assert!(!Keys::new(true, BTreeMap::new(), revocations).is_foreign(id(REVOKED_MAX)));
+        assert!(!Keys::new(true, BTreeMap::new(), revocations).was_never_issued(id(REVOKED_MAX)));
     }
 }

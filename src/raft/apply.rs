@@ -79,24 +79,24 @@ impl Raft {
         self.out.apply = entries;
     }
 
-    fn read_to_apply(&mut self, applicable: Index) {
+    fn request_unapplied_entries(&mut self, applicable: Index) {
         if self.apply_state.read.is_some() {
             return;
         }
-        let token = self.next_number();
+        let token = self.next_unique_number();
         self.apply_state.read = Some(token);
         let most = Index(self.applied_index.0.saturating_add(PERSIST_ENTRIES_MAX as u64));
         self.out.read_log.push(ReadLog {
             token,
             from: self.applied_index.next(),
-            to: applicable.min(self.log.window_first().prev()).min(most),
+            to: applicable.min(self.log.first_in_memory_index().prev()).min(most),
             bytes_max: self.config.apply_read_bytes_max,
         });
     }
 
     pub(super) fn on_entries_loaded(&mut self, entries: Vec<Entry>) {
         self.apply_state.read = None;
-        if self.are_current(&entries, self.applied_index.next()) {
+        if self.are_loaded_entries_valid(&entries, self.applied_index.next()) {
             self.apply_state.loaded = VecDeque::from(entries);
         }
     }
@@ -104,7 +104,7 @@ impl Raft {
     /// Returns whether a disk read is still valid. Its entries must start at `from`, be
     /// consecutive, and still be in the log. The log may have been truncated and extended during
     /// the read.
-    pub(super) fn are_current(&self, entries: &[Entry], from: Index) -> bool {
+    pub(super) fn are_loaded_entries_valid(&self, entries: &[Entry], from: Index) -> bool {
         let mut expected = from;
         let current = entries.iter().all(|entry| {
             let fits = entry.index == expected && self.log.term_at(expected) == Some(entry.term);
@@ -117,14 +117,22 @@ impl Raft {
     /// Evicts entry bodies from memory. An unapplied entry is evicted only if the state machine is
     /// already reading from disk or the window exceeds its byte limit.
     pub(super) fn trim_window(&mut self) {
-        let fed_from_disk = self.applied_index.next() < self.log.window_first();
+        let fed_from_disk = self.applied_index.next() < self.log.first_in_memory_index();
         let overfull = self.log.window_bytes() > self.config.window_bytes_max;
         let applied = self.applicable_index().min(self.applied_index);
         let droppable = if fed_from_disk || overfull { self.applicable_index() } else { applied };
-        self.log.trim(droppable, self.config.window_entries_max, self.config.window_bytes_max);
-        self.log.trim(applied, self.config.window_entries_max, WINDOW_APPLIED_BYTES_MAX);
+        self.log.evict_entry_bodies(
+            droppable,
+            self.config.window_entries_max,
+            self.config.window_bytes_max,
+        );
+        self.log.evict_entry_bodies(
+            applied,
+            self.config.window_entries_max,
+            WINDOW_APPLIED_BYTES_MAX,
+        );
         if self.applied_index < self.applicable_index() && self.next_to_apply().is_none() {
-            self.read_to_apply(self.applicable_index());
+            self.request_unapplied_entries(self.applicable_index());
         }
     }
 }

@@ -32,7 +32,7 @@ impl Raft {
         // The peer list lacks members that were added after bootstrap. If such a member reports a
         // cluster, this node still must not bootstrap.
         let is_veto = knows_cluster && !self.bootstrap_peers.0.values().any(|knows| *knows);
-        if (self.peer(id).is_none() && !is_veto) || self.knows_cluster() {
+        if (self.peer(id).is_none() && !is_veto) || self.log_has_cluster_id() {
             return;
         }
         let had_to_wait = !self.may_bootstrap();
@@ -55,7 +55,7 @@ impl Raft {
     /// cluster id.
     #[must_use]
     pub fn founding(&self) -> Option<FoundingStatus> {
-        if self.knows_cluster() {
+        if self.log_has_cluster_id() {
             return None;
         }
         let words = &self.bootstrap_peers.0;
@@ -72,7 +72,7 @@ impl Raft {
     }
 
     /// Returns whether this node's log has a cluster id, committed or not.
-    fn knows_cluster(&self) -> bool {
+    fn log_has_cluster_id(&self) -> bool {
         !self.configuration().cluster.is_unknown()
     }
 
@@ -86,7 +86,7 @@ impl Raft {
 
     /// Returns whether the bootstrap rule allows voting for a candidate whose log ends at
     /// `last_index`.
-    pub(super) fn may_elect(&self, last_index: Index) -> bool {
+    pub(super) fn bootstrap_allows_vote(&self, last_index: Index) -> bool {
         last_index > Index(0) || self.may_bootstrap()
     }
 }

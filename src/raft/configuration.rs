@@ -245,7 +245,7 @@ impl Configurations {
     }
 
     /// Drops obsolete configurations after the start of the log moves to `first`.
-    pub(super) fn release(&mut self, first: Index) {
+    pub(super) fn drop_obsolete_before(&mut self, first: Index) {
         while self.0.get(1).is_some_and(|(index, _)| *index < first) {
             self.0.pop_front();
         }

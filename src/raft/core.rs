@@ -147,7 +147,7 @@ impl Raft {
         };
         raft.apply_configuration();
         if let Some(meta) = &boot.snapshot {
-            raft.reconcile(meta);
+            raft.reconcile_log_with_snapshot(meta);
         }
         raft.reset_election_timer();
         raft.assert_invariants();
@@ -156,7 +156,7 @@ impl Raft {
 
     /// Discards the log if it conflicts with the snapshot or ends before the snapshot. This happens
     /// when the node stopped just after installing the snapshot (Raft paper, Figure 13, rule 7).
-    fn reconcile(&mut self, meta: &SnapshotMeta) {
+    fn reconcile_log_with_snapshot(&mut self, meta: &SnapshotMeta) {
         let continues = match self.log.term_at(meta.index) {
             Some(term) => term == meta.term,
             None => false,
@@ -235,7 +235,7 @@ impl Raft {
                 let reply = Reply { term, outcome, session, round, healing };
                 self.on_append_reply(from, reply);
             }
-            Message::InstallSnapshot { term, meta } => self.on_offer(from, term, &meta),
+            Message::InstallSnapshot { term, meta } => self.on_snapshot_offer(from, term, &meta),
             Message::TimeoutNow { term } => self.on_timeout_now(from, term),
             Message::ReadIndex { term, token, healing: false } => {
                 self.on_read_index(from, term, token);
@@ -257,9 +257,9 @@ impl Raft {
     /// changes more than one voter. Removing or replacing this node causes a panic too.
     pub fn propose(&mut self, kind: EntryKind, data: Vec<Bytes>) -> Result<Index, ProposeError> {
         assert!(!data.is_empty(), "a proposal must have at least one entry");
-        self.may_propose(&data)?;
+        self.check_proposal_allowed(&data)?;
         if kind == EntryKind::Configuration {
-            self.may_configure(&data)?;
+            self.check_config_proposal(&data)?;
         }
         let first = self.log.last_index().next();
         self.log.reserve(data.len());
@@ -342,7 +342,7 @@ impl Raft {
             durable_index: self.disk.durable_index(),
             last_index: self.log.last_index(),
             first_index: self.log.first_index(),
-            window_first_index: self.log.window_first(),
+            window_first_index: self.log.first_in_memory_index(),
             window_entries: self.log.window_entries(),
             window_bytes: self.log.window_bytes(),
             snapshot_index: self.snapshot_index,
@@ -485,7 +485,7 @@ impl Raft {
             assert_eq!(self.role, Role::Follower, "a healing node must be a follower");
         }
         if self.role == Role::Leader {
-            assert!(self.is_hard_durable(), "the leader's vote for itself is not durable");
+            assert!(self.is_hard_state_durable(), "the leader's vote for itself is not durable");
             for peer in &self.peers {
                 peer.assert_invariants(last_index);
             }
@@ -506,7 +506,7 @@ impl Raft {
     }
 
     /// Returns a number that this process has not used before.
-    pub(super) fn next_number(&mut self) -> u64 {
+    pub(super) fn next_unique_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }

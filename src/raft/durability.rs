@@ -85,7 +85,7 @@ impl Disk {
     }
 
     /// Returns whether a snapshot has replaced the log in memory but not yet on disk.
-    pub(super) fn has_reset(&self) -> bool {
+    pub(super) fn has_pending_reset(&self) -> bool {
         self.reset.is_some() || self.outstanding.as_ref().is_some_and(|batch| batch.has_reset)
     }
 
@@ -155,7 +155,7 @@ impl Raft {
         if batch.healed {
             self.finish_healing();
         }
-        if self.is_hard_durable() {
+        if self.is_hard_state_durable() {
             self.flush_deferred();
         }
         let sync_ticks = self.now - batch.since;
@@ -165,38 +165,38 @@ impl Raft {
         let has_voted = batch.hard.is_some_and(|hard| hard.vote.is_some());
         if self.role == Role::Leader {
             self.advance_commit();
-        } else if has_voted && self.is_hard_durable() && self.leader.is_none() {
+        } else if has_voted && self.is_hard_state_durable() && self.leader.is_none() {
             self.on_vote_synced(sync_ticks);
         }
     }
 
     /// Returns how long a write takes: the shortest of the last few, so that one stall does not
     /// count. Returns 0 if nothing was written for a minute.
-    pub(crate) fn sync_ticks(&self) -> u64 {
+    pub(crate) fn min_recent_sync_ticks(&self) -> u64 {
         let is_recent = self.now - self.disk.synced_at < SYNCS_VALID_TICKS;
         self.disk.recent_ticks.into_iter().min().filter(|_| is_recent).unwrap_or(0)
     }
 
     /// Returns how long the current write has been outstanding, or 0.
-    pub(crate) fn writing_ticks(&self) -> u64 {
+    pub(crate) fn current_write_ticks(&self) -> u64 {
         self.disk.outstanding.as_ref().map_or(0, |batch| self.now - batch.since)
     }
 
     /// Returns whether the current term and vote are durable.
-    pub(super) fn is_hard_durable(&self) -> bool {
+    pub(super) fn is_hard_state_durable(&self) -> bool {
         self.disk.durable_hard == self.hard
     }
 
     /// Returns whether the disk has hung. A node with a hung disk must not lead, because its
     /// heartbeats would hide the failure.
     pub(super) fn is_disk_hung(&self) -> bool {
-        self.writing_ticks() > self.config.disk_hung_ticks
+        self.current_write_ticks() > self.config.disk_hung_ticks
     }
 
     /// Sends a message as soon as the current term and vote are durable. Held messages are dropped
     /// when the term changes, because they would arrive stale.
     pub(super) fn send_when_durable(&mut self, to: NodeId, message: Message) {
-        if self.is_hard_durable() {
+        if self.is_hard_state_durable() {
             self.out.send.push((to, message));
         } else if self.held.len() < HELD_MAX {
             self.held.push(DeferredOutput::Message(to, message));
@@ -205,7 +205,7 @@ impl Raft {
 
     /// Responds to a snapshot offer as soon as the current term and vote are durable.
     pub(super) fn respond_to_offer(&mut self, to: NodeId, index: Index, offer: Offer) {
-        if self.is_hard_durable() {
+        if self.is_hard_state_durable() {
             self.out.offers.push((to, index, offer));
         } else if self.held.len() < HELD_MAX {
             self.held.push(DeferredOutput::Offer(to, index, offer));

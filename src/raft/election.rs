@@ -43,7 +43,7 @@ impl Raft {
     /// Returns whether this term's election still waits for disks. A new term would not help,
     /// because its votes would wait for the same disks.
     fn are_votes_syncing(&self) -> bool {
-        let is_own_syncing = self.hard.vote.is_some() && !self.is_hard_durable();
+        let is_own_syncing = self.hard.vote.is_some() && !self.is_hard_state_durable();
         (is_own_syncing || self.now < self.votes_due) && !is_planted(Bug::ElectionIgnoresSyncs)
     }
 
@@ -68,7 +68,7 @@ impl Raft {
         (self.is_voter || is_planted(Bug::NonVoterCampaigns))
             && !self.is_healing()
             && !self.is_disk_hung()
-            && !self.disk.has_reset()
+            && !self.disk.has_pending_reset()
             && self.may_bootstrap()
     }
 
@@ -144,7 +144,7 @@ impl Raft {
             && self.is_up_to_date(last_index, last_term)
             && !self.has_live_leader()
             && !self.are_votes_syncing()
-            && self.may_elect(last_index)
+            && self.bootstrap_allows_vote(last_index)
             // A node whose disk has hung would be unable to cast the real vote.
             && !self.is_disk_hung();
         let term = if granted { term } else { self.hard.term };
@@ -190,7 +190,7 @@ impl Raft {
         let granted = is_current
             && is_free
             && self.is_up_to_date(last_index, last_term)
-            && self.may_elect(last_index);
+            && self.bootstrap_allows_vote(last_index);
         if granted {
             self.hard.vote = Some(from);
             // Only a granted vote resets the timer. Otherwise, a candidate that cannot win could
@@ -269,7 +269,7 @@ impl Raft {
     }
 
     fn become_leader(&mut self) {
-        assert!(self.is_hard_durable(), "this node was elected before its vote was durable");
+        assert!(self.is_hard_state_durable(), "this node was elected before its vote was durable");
         self.pre_votes.clear();
         self.votes.clear();
         self.role = Role::Leader;

@@ -138,7 +138,7 @@ impl Raft {
     }
 
     /// Returns whether a message should take a path on which it overtakes the entries in flight.
-    pub(crate) fn is_urgent(&self, to: NodeId, message: &Message) -> bool {
+    pub(crate) fn should_bypass_entries(&self, to: NodeId, message: &Message) -> bool {
         let may_overtake = matches!(message, Message::ReadIndexReply { .. })
             || matches!(message, Message::AppendEntries { prev_index: Index(0), entries, .. }
                 if entries.is_empty());
@@ -153,7 +153,7 @@ impl Raft {
 
     /// On a leader, returns the highest index that every advancing follower has or is being sent.
     /// A follower that stays behind for [`CATCH_UP_TICKS_MAX`] no longer counts.
-    pub(crate) fn needed_by_followers(&self) -> Option<Index> {
+    pub(crate) fn log_retention_index(&self) -> Option<Index> {
         let needed = |peer: &Peer| match peer.mode {
             ReplicationMode::Snapshot(Transfer::Running | Transfer::Sent { .. }) => {
                 Some(peer.offered_index)
@@ -186,8 +186,8 @@ impl Raft {
 
     /// Sends a follower the snapshot instead of entries. Returns `false` if the snapshot has
     /// nothing new for it.
-    pub(crate) fn replace_log_of(&mut self, id: NodeId) -> bool {
-        let (session, snapshot_index) = (self.next_number(), self.snapshot_index);
+    pub(crate) fn force_snapshot_to(&mut self, id: NodeId) -> bool {
+        let (session, snapshot_index) = (self.next_unique_number(), self.snapshot_index);
         let Some(peer) = self.peer_mut(id).filter(|it| it.match_index < snapshot_index) else {
             return false;
         };

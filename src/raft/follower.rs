@@ -134,7 +134,7 @@ impl Raft {
     /// drop the heartbeats themselves. `at` and `now` are on the caller's clock, and `now` is the
     /// time of the last tick.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node has links"))]
-    pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks, now: Ticks) {
+    pub(crate) fn record_partial_message(&mut self, from: NodeId, at: Ticks, now: Ticks) {
         let at =
             (self.now + at.0).saturating_sub(now.0).min(self.leader_seen_at + ARRIVAL_TICKS_MAX);
         if self.role == Role::Follower
@@ -277,7 +277,7 @@ impl Raft {
         let Some(leader) = self.leader.filter(|_| self.role == Role::Follower) else { return };
         let match_index = self.follower_state.verified_index.min(self.disk.durable_index());
         let is_due = self.follower_state.must_ack || match_index > self.follower_state.sent_match;
-        if !is_due || self.follower_state.session == 0 || !self.is_hard_durable() {
+        if !is_due || self.follower_state.session == 0 || !self.is_hard_state_durable() {
             return;
         }
         let healing = self.healing_token();
@@ -297,8 +297,8 @@ impl Raft {
     }
 
     /// Handles a snapshot offer, even as a candidate (Raft paper §7).
-    pub(super) fn on_offer(&mut self, from: NodeId, term: Term, meta: &SnapshotMeta) {
-        if !self.is_plausible(meta) || meta.term > term {
+    pub(super) fn on_snapshot_offer(&mut self, from: NodeId, term: Term, meta: &SnapshotMeta) {
+        if !self.is_plausible_snapshot(meta) || meta.term > term {
             self.count_invalid_message();
             return;
         }
@@ -309,7 +309,7 @@ impl Raft {
         if !self.accept_leader(from, term) {
             return;
         }
-        let is_held = meta.index <= self.commit_index || self.has_entry(meta);
+        let is_held = meta.index <= self.commit_index || self.has_snapshot_last_entry(meta);
         if is_held {
             self.skip_snapshot(meta);
         }
@@ -322,7 +322,7 @@ impl Raft {
     /// (Raft paper, Figure 13, rules 6 and 7). The follower acknowledges a replacement once it is
     /// durable.
     pub fn snapshot_received(&mut self, from: NodeId, meta: &SnapshotMeta) {
-        let is_known = from != self.config.id && self.is_plausible(meta);
+        let is_known = from != self.config.id && self.is_plausible_snapshot(meta);
         let is_of_future = meta.term > self.hard.term;
         let conflicts = meta.index <= self.commit_index
             && self.log.term_at(meta.index).is_some_and(|term| term != meta.term);
@@ -334,7 +334,7 @@ impl Raft {
             // This node was elected during the transfer. A leader's log has all committed entries.
             return;
         }
-        if meta.index <= self.commit_index || self.has_entry(meta) {
+        if meta.index <= self.commit_index || self.has_snapshot_last_entry(meta) {
             self.skip_snapshot(meta);
             return;
         }
@@ -346,14 +346,14 @@ impl Raft {
 
     /// Returns whether a snapshot could belong to this cluster. Members are not compared, because
     /// this node may know none of them.
-    fn is_plausible(&self, meta: &SnapshotMeta) -> bool {
+    fn is_plausible_snapshot(&self, meta: &SnapshotMeta) -> bool {
         let (own, other) = (self.committed_configuration().cluster, meta.configuration.cluster);
         (1..=PEER_NUMBER_MAX).contains(&meta.index.0)
             && configuration::check(&meta.configuration).is_ok()
             && (own == other || own.is_unknown() || other.is_unknown())
     }
 
-    fn has_entry(&self, meta: &SnapshotMeta) -> bool {
+    fn has_snapshot_last_entry(&self, meta: &SnapshotMeta) -> bool {
         self.log.term_at(meta.index) == Some(meta.term)
     }
 
@@ -386,10 +386,10 @@ mod tests {
     }
 
     /// Returns for how many ticks the leader is kept, if bytes arrive from `from` until `until`.
-    fn ticks_with_leader(from: NodeId, until: u64) -> u64 {
+    fn ticks_until_leader_lost(from: NodeId, until: u64) -> u64 {
         let mut raft = follower();
         while raft.leader().is_some() {
-            raft.record_arrival(from, Ticks(until.min(raft.now + 1)), Ticks(raft.now));
+            raft.record_partial_message(from, Ticks(until.min(raft.now + 1)), Ticks(raft.now));
             raft.tick(Ticks(1));
         }
         raft.now
@@ -397,10 +397,10 @@ mod tests {
 
     #[test]
     fn election_timeout_starts_at_the_last_byte_from_the_leader() {
-        let timeout = ticks_with_leader(NodeId(1), 0);
+        let timeout = ticks_until_leader_lost(NodeId(1), 0);
         assert!(timeout <= ELECTION_TICKS_MAX);
-        assert_eq!(ticks_with_leader(NodeId(1), 40), 40 + timeout);
-        assert_eq!(ticks_with_leader(NodeId(1), u64::MAX), ARRIVAL_TICKS_MAX + timeout);
-        assert_eq!(ticks_with_leader(NodeId(3), u64::MAX), timeout);
+        assert_eq!(ticks_until_leader_lost(NodeId(1), 40), 40 + timeout);
+        assert_eq!(ticks_until_leader_lost(NodeId(1), u64::MAX), ARRIVAL_TICKS_MAX + timeout);
+        assert_eq!(ticks_until_leader_lost(NodeId(3), u64::MAX), timeout);
     }
 }

@@ -238,7 +238,7 @@ impl Raft {
 
     /// Handles the current leader's response to the healing request. Returns false if the token
     /// belongs to another request.
-    pub(super) fn accept_target_index(&mut self, token: u64, index: Option<Index>) -> bool {
+    pub(super) fn on_target_index_response(&mut self, token: u64, index: Option<Index>) -> bool {
         match &mut self.healing {
             Some(healing) if healing.token == token => {
                 healing.target_index = healing.target_index.or(index);
@@ -254,7 +254,7 @@ impl Raft {
         goal.is_some_and(|goal| {
             self.applied_index >= goal
                 && self.disk.durable_index() >= goal
-                && !self.disk.has_reset()
+                && !self.disk.has_pending_reset()
         })
     }
 

@@ -62,11 +62,11 @@ impl Log {
         if log.is_empty() && log.base_term.is_none() {
             log.base_term = Some(Term(0));
         }
-        log.assert_boot();
+        log.assert_recovered_state_valid();
         log
     }
 
-    fn assert_boot(&self) {
+    fn assert_recovered_state_valid(&self) {
         let starts = self.runs.front().map_or(self.last_index.next(), |(index, _)| *index);
         assert_eq!(starts, self.first_index, "the first term run must start at the first index");
         for (one, next) in self.runs.iter().zip(self.runs.iter().skip(1)) {
@@ -75,7 +75,7 @@ impl Log {
         }
         let end = self.runs.back().map_or(self.last_index, |(index, _)| *index);
         assert!(end <= self.last_index, "a term run starts after the last entry");
-        let mut expected = self.window_first();
+        let mut expected = self.first_in_memory_index();
         assert!(expected >= self.first_index, "the log's tail starts before the first index");
         for entry in &self.window {
             assert_eq!(entry.index, expected, "gap in the tail of the log");
@@ -106,7 +106,7 @@ impl Log {
     }
 
     /// Returns the first index whose body is in memory, or `last_index + 1` if there is none.
-    pub(super) fn window_first(&self) -> Index {
+    pub(super) fn first_in_memory_index(&self) -> Index {
         Index(self.last_index.0 + 1 - self.window.len() as u64)
     }
 
@@ -159,7 +159,7 @@ impl Log {
 
     /// Returns an entry if its body is in memory.
     pub(super) fn get(&self, index: Index) -> Option<&Entry> {
-        let offset = index.0.checked_sub(self.window_first().0)?;
+        let offset = index.0.checked_sub(self.first_in_memory_index().0)?;
         self.window.get(usize::try_from(offset).ok()?)
     }
 
@@ -190,7 +190,7 @@ impl Log {
 
     /// Returns an entry's position in the window, clamped to its ends.
     fn offset(&self, index: Index) -> usize {
-        let offset = index.0.saturating_sub(self.window_first().0);
+        let offset = index.0.saturating_sub(self.first_in_memory_index().0);
         usize::try_from(offset).unwrap_or(usize::MAX).min(self.window.len())
     }
 
@@ -251,7 +251,7 @@ impl Log {
     }
 
     /// Forgets the entries before `first`, which storage has released.
-    pub(super) fn release(&mut self, first: Index) {
+    pub(super) fn forget_entries_before(&mut self, first: Index) {
         if first <= self.first_index {
             return;
         }
@@ -266,16 +266,21 @@ impl Log {
             self.runs.push_front((first, term));
         }
         self.first_index = first;
-        while self.window_first() < first {
+        while self.first_in_memory_index() < first {
             self.pop_front();
         }
     }
 
     /// Evicts the oldest bodies, but none after `droppable`. Stops when at most `entries_max`
     /// evictable bodies remain and the window fits in `bytes_max`.
-    pub(super) fn trim(&mut self, droppable: Index, entries_max: usize, bytes_max: usize) {
-        while self.window_first() <= droppable {
-            let held = (droppable.0 - self.window_first().0) + 1;
+    pub(super) fn evict_entry_bodies(
+        &mut self,
+        droppable: Index,
+        entries_max: usize,
+        bytes_max: usize,
+    ) {
+        while self.first_in_memory_index() <= droppable {
+            let held = (droppable.0 - self.first_in_memory_index().0) + 1;
             if held <= entries_max as u64 && self.window_bytes <= bytes_max {
                 break;
             }
@@ -303,7 +308,7 @@ impl Log {
         );
         assert!(self.window.len() as u64 <= self.last_index.0, "the window is longer than the log");
         assert!(
-            self.window_first() >= self.first_index,
+            self.first_in_memory_index() >= self.first_index,
             "the window starts before the first index"
         );
         let newest = self.window.back().map_or(self.last_index, |entry| entry.index);

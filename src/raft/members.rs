@@ -115,7 +115,7 @@ impl Raft {
     /// Like [`Self::is_rolled_back`], but not for the few rejections that can arrive out of order.
     /// An operator is told to replace such a member.
     #[cfg(feature = "server")]
-    pub(crate) fn stays_rolled_back(&self, id: NodeId) -> bool {
+    pub(crate) fn is_persistently_rolled_back(&self, id: NodeId) -> bool {
         const ROLLBACK_SIGNS_MIN: u8 = 5;
         self.peer(id).is_some_and(|peer| peer.rollback_signs >= ROLLBACK_SIGNS_MIN)
     }
@@ -140,7 +140,7 @@ impl Raft {
     /// - A configuration is invalid.
     /// - The configurations change more than one voter.
     /// - A configuration removes or replaces this node.
-    pub(super) fn may_configure(&self, entries: &[Bytes]) -> Result<(), ProposeError> {
+    pub(super) fn check_config_proposal(&self, entries: &[Bytes]) -> Result<(), ProposeError> {
         let read =
             |data: &Bytes| configuration::decode(data).expect("a proposed configuration is valid");
         let changes =
@@ -187,7 +187,7 @@ impl Raft {
     fn new_peer(&mut self, id: NodeId) -> Peer {
         let mut peer = Peer::new(id);
         if self.role == Role::Leader {
-            let session = self.next_number();
+            let session = self.next_unique_number();
             peer.begin_term(self.now, self.log.last_index().next(), session);
         }
         peer

@@ -77,7 +77,7 @@ impl Progress {
     }
 
     /// Returns whether a report shows more of the log than any earlier one.
-    fn has_more_entries(&mut self, intake: ReceiveReport, now: u64) -> bool {
+    fn record_entry_progress(&mut self, intake: ReceiveReport, now: u64) -> bool {
         self.stored.add(intake.partial_bytes.saturating_sub(self.counted_bytes), now);
         self.counted_bytes = self.counted_bytes.max(intake.partial_bytes);
         let before = self.furthest;
@@ -87,7 +87,7 @@ impl Progress {
 
     /// Returns whether a report shows that a snapshot is not waiting for the link. Both nodes also
     /// spend time on verifying the file.
-    fn has_more_snapshot(&mut self, intake: ReceiveReport, now: u64) -> bool {
+    fn record_snapshot_progress(&mut self, intake: ReceiveReport, now: u64) -> bool {
         let Some(bytes) = intake.snapshot_bytes else { return true };
         let before = std::mem::replace(&mut self.snapshot_bytes, bytes);
         self.stored.add(bytes.saturating_sub(before), now);
@@ -112,16 +112,16 @@ impl Peer {
 impl Raft {
     /// Records a follower's report. Only a report can show a stall, so a follower of a release that
     /// sends none is never stalled.
-    pub(crate) fn record_intake(&mut self, id: NodeId, intake: ReceiveReport) {
+    pub(crate) fn record_receive_report(&mut self, id: NodeId, intake: ReceiveReport) {
         let (now, ticks_max) = (self.now, self.config.liveness_ticks);
         let is_leader = self.role == Role::Leader;
         let Some(Peer { mode, progress, .. }) = self.peer_mut(id).filter(|_| is_leader) else {
             return;
         };
         let has_advanced = match mode {
-            ReplicationMode::Snapshot(_) => progress.has_more_snapshot(intake, now),
+            ReplicationMode::Snapshot(_) => progress.record_snapshot_progress(intake, now),
             ReplicationMode::Probe { .. } | ReplicationMode::Replicate => {
-                progress.has_more_entries(intake, now)
+                progress.record_entry_progress(intake, now)
             }
         };
         if has_advanced && !is_planted(Bug::SlowLinkStalls) || intake.is_writing {

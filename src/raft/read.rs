@@ -133,14 +133,14 @@ impl Raft {
             return;
         }
         match self.role {
-            Role::Leader => self.begin_round(),
+            Role::Leader => self.begin_read_confirmation(),
             Role::Follower => self.request_read_index(),
             // All pending reads already failed when the node entered this role.
             Role::PreCandidate | Role::Candidate => {}
         }
     }
 
-    fn begin_round(&mut self) {
+    fn begin_read_confirmation(&mut self) {
         // A new leader does not know the commit index until it commits an entry of its own term.
         if !self.own_term_committed() {
             return;
@@ -214,7 +214,7 @@ impl Raft {
         if term < self.hard.term || self.role != Role::Follower || self.leader != Some(from) {
             return;
         }
-        if self.accept_target_index(token, index) {
+        if self.on_target_index_response(token, index) {
             return;
         }
         let position = self.reads.batches.iter().position(|batch| batch.number == token);

@@ -81,7 +81,7 @@ impl Raft {
             heartbeat_due: self.now + self.config.heartbeat_ticks,
             ..LeaderState::default()
         };
-        let session = self.next_number();
+        let session = self.next_unique_number();
         for peer in &mut self.peers {
             peer.begin_term(self.now, next_index, session);
         }
@@ -149,7 +149,7 @@ impl Raft {
 
     /// Returns whether this leader has entries of earlier terms to apply.
     #[cfg(feature = "server")]
-    pub(crate) fn has_unapplied_history(&self) -> bool {
+    pub(crate) fn has_unapplied_earlier_terms(&self) -> bool {
         self.applied_index.next() < self.leader_state.first_index
     }
 
@@ -173,7 +173,7 @@ impl Raft {
     }
 
     /// Checks whether a proposal can be accepted.
-    pub(super) fn may_propose(&self, data: &[Bytes]) -> Result<(), ProposeError> {
+    pub(super) fn check_proposal_allowed(&self, data: &[Bytes]) -> Result<(), ProposeError> {
         if self.role != Role::Leader {
             return Err(ProposeError::NotLeader);
         }
@@ -218,7 +218,10 @@ impl Raft {
         }
         let next = self.commit_index.max(self.leader_state.first_index).next();
         if next <= index {
-            assert!(next >= self.log.window_first(), "uncommitted entries must be in memory");
+            assert!(
+                next >= self.log.first_in_memory_index(),
+                "uncommitted entries must be in memory"
+            );
             let bytes = self.log.bytes_between(next, index);
             self.leader_state.uncommitted_bytes -= bytes;
             self.flow.record_commit(bytes, self.now);
@@ -252,7 +255,7 @@ impl Raft {
         let is_fed_by_log = !matches!(peer.mode, ReplicationMode::Snapshot(_));
         if is_fed_by_log && self.log.term_at(peer.next_index.prev()).is_none() {
             // The previous entry was compacted, so the follower could not check any append.
-            let session = self.next_number();
+            let session = self.next_unique_number();
             peer.await_snapshot(session);
         }
         // This copy overtakes the entries in flight, so it refers to index 0, where all logs match.
@@ -305,8 +308,8 @@ impl Raft {
     }
 
     fn read_entries_for(&mut self, peer: &mut Peer) {
-        let (token, from) = (self.next_number(), peer.next_index);
-        let to = self.log.window_first().prev();
+        let (token, from) = (self.next_unique_number(), peer.next_index);
+        let to = self.log.first_in_memory_index().prev();
         peer.read = Some(DiskRead { token, from });
         let bytes_max = self.config.append_bytes_max;
         self.out.read_log.push(ReadLog { token, from, to, bytes_max });
@@ -368,7 +371,7 @@ impl Raft {
             return;
         }
         if healing.is_some() && healing != peer.healing {
-            self.on_damaged(from, healing);
+            self.on_follower_data_loss(from, healing);
             return;
         }
         peer.healing = healing;
@@ -390,8 +393,8 @@ impl Raft {
 
     /// Handles a follower that has lost acknowledged data. A new session invalidates its earlier
     /// responses and the messages in flight, and probing starts again.
-    fn on_damaged(&mut self, from: NodeId, healing: Option<u64>) {
-        let (session, next_index) = (self.next_number(), self.log.last_index().next());
+    fn on_follower_data_loss(&mut self, from: NodeId, healing: Option<u64>) {
+        let (session, next_index) = (self.next_unique_number(), self.log.last_index().next());
         let Some(peer) = self.peer_mut(from) else { return };
         let was_sending = peer.mode == ReplicationMode::Snapshot(Transfer::Running);
         peer.begin_healing(healing, next_index, session);
@@ -405,7 +408,7 @@ impl Raft {
             self.count_invalid_message();
             return;
         }
-        let session = self.next_number();
+        let session = self.next_unique_number();
         let first_index = self.log.first_index();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
         let is_news = match_index > peer.match_index;
@@ -437,7 +440,7 @@ impl Raft {
     /// Backs up to where the follower's log could match (Raft paper §5.3, fast backtracking). The
     /// session number distinguishes this rejection from stale rejections.
     fn on_rejected(&mut self, from: NodeId, prev_index: Index, hint_index: Index, hint_term: Term) {
-        let session = self.next_number();
+        let session = self.next_unique_number();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
         let is_expected = match peer.mode {
             ReplicationMode::Probe { .. } => prev_index == peer.next_index.prev(),
@@ -483,7 +486,8 @@ impl Raft {
             match result {
                 // The follower may have acknowledged these entries meanwhile.
                 Ok(entries)
-                    if read.from == peer.next_index && self.are_current(&entries, read.from) =>
+                    if read.from == peer.next_index
+                        && self.are_loaded_entries_valid(&entries, read.from) =>
                 {
                     self.send_append(peer, entries);
                 }
@@ -504,8 +508,8 @@ impl Raft {
         let reach = self.snapshot_index;
         assert!(first_index <= reach.next(), "released to {first_index}, snapshot to {reach}");
         if first_index > self.log.first_index() {
-            self.log.release(first_index);
-            self.configurations.release(first_index);
+            self.log.forget_entries_before(first_index);
+            self.configurations.drop_obsolete_before(first_index);
         }
     }
 
@@ -540,7 +544,7 @@ impl Raft {
     /// Handles a broken connection. Messages in flight may be lost, so the follower is probed
     /// again. A snapshot transfer has its own channel and is unaffected.
     pub fn peer_lost(&mut self, id: NodeId) {
-        let session = self.next_number();
+        let session = self.next_unique_number();
         let is_leader = self.role == Role::Leader;
         let Some(peer) = self.peer_mut(id) else { return };
         if is_leader && !matches!(peer.mode, ReplicationMode::Snapshot(_)) {

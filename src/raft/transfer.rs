@@ -35,7 +35,7 @@ impl Raft {
         };
         let to = target.ok_or(TransferError::NoTarget)?;
         // The target syncs the rest of the log, and then its vote.
-        let syncs = (3 * self.sync_ticks()).min(self.config.disk_hung_ticks / 3);
+        let syncs = (3 * self.min_recent_sync_ticks()).min(self.config.disk_hung_ticks / 3);
         let deadline = self.now + self.config.election_ticks_max + syncs;
         self.leader_state.transfer = Some(LeadershipTransfer { to, deadline, sent_at: None });
         // The target may become leader without this node noticing, so this node can no longer

@@ -55,13 +55,13 @@ impl<W> Replica<W> {
     pub(super) fn serve_or_hold(&mut self, input: Input<W>) {
         let is_proposal = is_proposal(&input);
         let is_behind_others =
-            !self.backlog.queue(is_proposal).is_empty() && self.needs_window(&input);
+            !self.backlog.queue(is_proposal).is_empty() && self.needs_replication_window(&input);
         if !is_behind_others && !self.must_wait(&input) {
             self.serve(input);
         } else if self.backlog.queue(is_proposal).len() < REQUESTS_MAX {
             self.backlog.queue(is_proposal).push_back(input);
         } else {
-            self.reject_held(input);
+            self.reject_backlogged(input);
         }
     }
 
@@ -70,14 +70,14 @@ impl<W> Replica<W> {
         for is_proposal in [false, true] {
             while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
                 let waited = self.now.0.saturating_sub(arrival_time(&input).0);
-                if waited >= LONG_WAIT_TICKS && !self.clock.is_unset() {
-                    self.backlog.saturation = Some((self.now, self.awaited_voter()));
+                if waited >= LONG_WAIT_TICKS && !self.clock.may_miss_downtime() {
+                    self.backlog.saturation = Some((self.now, self.throttling_voter()));
                 }
                 if !self.must_wait(&input) {
                     self.step.has_new_work = true;
                     self.serve(input);
                 } else if waited >= WAIT_TICKS_MAX {
-                    self.reject_held(input);
+                    self.reject_backlogged(input);
                 } else {
                     self.backlog.queue(is_proposal).push_front(input);
                     break;
@@ -91,19 +91,21 @@ impl<W> Replica<W> {
         if self.raft.role() != Role::Leader {
             return false;
         }
-        if self.clock.is_unset() {
+        if self.clock.may_miss_downtime() {
             self.update_clock_offset();
         }
         let is_change = || !matches!(input, Input::Request { request, .. } if !request.is_change());
-        let is_full = self.raft.is_congested(self.drafts.bytes()) || self.awaited_voter().is_some();
-        self.clock.is_unset() && is_change() || is_full && self.needs_window(input)
+        let is_full =
+            self.raft.is_congested(self.drafts.bytes()) || self.throttling_voter().is_some();
+        self.clock.may_miss_downtime() && is_change()
+            || is_full && self.needs_replication_window(input)
     }
 
-    fn awaited_voter(&self) -> Option<NodeId> {
+    fn throttling_voter(&self) -> Option<NodeId> {
         self.leader.as_ref()?.throttle.blocking_voter()
     }
 
-    fn needs_window(&self, input: &Input<W>) -> bool {
+    fn needs_replication_window(&self, input: &Input<W>) -> bool {
         let is_large = |bytes| bytes >= self.raft.large_write_bytes();
         is_proposal(input)
             || matches!(input, Input::Request { request, .. } if is_large(request.output_bytes()))
@@ -111,20 +113,20 @@ impl<W> Replica<W> {
 
     fn serve(&mut self, input: Input<W>) {
         let pending_bytes = |it: &Self| it.raft.uncommitted_bytes() + it.drafts.bytes();
-        let before = self.needs_window(&input).then(|| pending_bytes(self));
+        let before = self.needs_replication_window(&input).then(|| pending_bytes(self));
         if let Input::Submits { jobs, arrived } = input {
-            self.submit_all(jobs, arrived);
+            self.submit_coalesced(jobs, arrived);
         } else if let Input::Request { request, waiter, arrived } = input {
             self.handle_if_authorized(request, waiter, arrived);
         }
         let added = before.map(|before| pending_bytes(self).saturating_sub(before));
         if let Some((leader, bytes)) = self.leader.as_mut().zip(added) {
-            leader.throttle.admit(bytes, self.now);
+            leader.throttle.record_admitted_bytes(bytes, self.now);
         }
     }
 
-    fn reject_held(&mut self, input: Input<W>) {
-        let refusal = match self.clock.is_unset() {
+    fn reject_backlogged(&mut self, input: Input<W>) {
+        let refusal = match self.clock.may_miss_downtime() {
             true => Refusal::unavailable("this leader has not caught up with its log yet; retry"),
             false => Refusal::exhausted(
                 "the links or disks of the nodes are busy with earlier writes; retry with backoff",

@@ -183,7 +183,7 @@ impl<W> Replica<W> {
     pub(super) fn releasable_index(&self) -> Index {
         let covered = self.raft.snapshot_index();
         self.raft
-            .needed_by_followers()
+            .log_retention_index()
             .filter(|_| !self.is_disk_short())
             .map_or(covered, |it| it.min(covered))
     }
@@ -244,14 +244,14 @@ impl<W> Replica<W> {
             return;
         }
         let estimate = estimate_file_bytes(&self.machine);
-        let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.stagger_steps() };
-        let has_shrunk = self.has_shrunk(steps);
+        let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.snapshot_stagger_steps() };
+        let has_shrunk = self.are_snapshots_oversized(steps);
         let replaced = self.compaction.file_estimate.saturating_add(self.compaction.log_bytes);
         let is_due = self.compaction.is_requested
             || has_shrunk
-            || self.has_grown(estimate, steps)
+            || self.has_log_outgrown_snapshot(estimate, steps)
             || self.is_snapshot_worthwhile(estimate, replaced.saturating_sub(estimate));
-        if !is_due || !self.fits_on_disk() {
+        if !is_due || !self.snapshot_fits_on_disk() {
             return;
         }
         let (index, stored_bytes) = (self.machine.applied_index(), self.machine.stored_bytes());
@@ -277,13 +277,13 @@ impl<W> Replica<W> {
     /// Returns how many steps apart from the first member this member writes a large file.
     /// Simultaneous writes would keep all disks busy. All members would also discover latent disk
     /// damage at the same time.
-    fn stagger_steps(&self) -> u64 {
+    fn snapshot_stagger_steps(&self) -> u64 {
         let members = self.applied.configuration.members();
         members.filter(|member| member.id < self.config.raft.id).count() as u64 % STAGGER_STEPS
     }
 
     /// Returns whether the log is long enough to be replaced by a file of about `estimate` bytes.
-    fn has_grown(&self, estimate: u64, steps: u64) -> bool {
+    fn has_log_outgrown_snapshot(&self, estimate: u64, steps: u64) -> bool {
         let Compaction { file_index, log_bytes, file_bytes, .. } = self.compaction;
         let entries_max = lower_threshold(WINDOW_ENTRIES_MAX as u64, steps);
         let has_many_entries = Compaction::entries_since(&self.machine, file_index) > entries_max
@@ -297,7 +297,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether the files are much larger than the queue.
-    fn has_shrunk(&self, steps: u64) -> bool {
+    fn are_snapshots_oversized(&self, steps: u64) -> bool {
         let queue_bytes = lower_threshold(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
         self.compaction.bytes_in_files() / RECLAIM_RATIO > queue_bytes
     }

@@ -205,7 +205,7 @@ impl<W> Replica<W> {
     pub fn turn(&mut self, turn: Turn, inputs: impl IntoIterator<Item = Input<W>>) -> Output<W> {
         let before = self.progress_marker();
         let elapsed = self.begin_turn(turn);
-        self.receive(inputs, elapsed);
+        self.process_inputs_and_ticks(inputs, elapsed);
         self.propose_requests();
         self.replicate_and_apply();
         if self.out.unknown.is_some() {
@@ -253,7 +253,11 @@ impl<W> Replica<W> {
     /// first, so that a heartbeat restarts the election timer at the time of its arrival. The other
     /// ticks come last, so that a node that was paused sees the leader's queued messages before its
     /// election timeout fires.
-    fn receive(&mut self, inputs: impl IntoIterator<Item = Input<W>>, elapsed: Ticks) {
+    fn process_inputs_and_ticks(
+        &mut self,
+        inputs: impl IntoIterator<Item = Input<W>>,
+        elapsed: Ticks,
+    ) {
         let elapsed = elapsed.0.min(TICK_ELAPSED_MAX);
         let idle = elapsed.min(self.raft.ticks_until_due() - 1);
         if idle > 0 {
@@ -301,7 +305,7 @@ impl<W> Replica<W> {
 
     /// Serves long polls, expires requests, compacts the log and publishes the view.
     fn maintain(&mut self) {
-        self.serve_parked();
+        self.serve_long_polls();
         self.expire_requests();
         self.compact();
         self.check_health();
@@ -415,7 +419,7 @@ impl<W> Replica<W> {
             Input::Request { .. } | Input::Submits { .. } => self.serve_or_hold(input),
             Input::LocalWorker { worker, incarnation } => {
                 self.local_worker = Some((worker, incarnation));
-                self.notify_held_jobs();
+                self.resend_local_assignments();
             }
             Input::Memory(memory) => self.observe_memory(memory),
             Input::Disk(space) => self.look_at_disk(space),
@@ -509,7 +513,7 @@ impl<W> Replica<W> {
         }
         self.reads.history.begin_anew(meta.index);
         self.out.discard.extend(self.reads.past.reset(&self.machine));
-        self.notify_held_jobs();
+        self.resend_local_assignments();
         self.recheck_parked();
     }
 
@@ -557,7 +561,7 @@ impl<W> Replica<W> {
                 }
                 changed = applied.changes.len();
                 self.step.has_changed_jobs |= changed > 0;
-                let wall = self.machine.wall();
+                let wall = self.machine.applied_wall_time();
                 self.rates.reset_after_clock_step(wall);
                 self.rates.record_applied(&self.machine, &applied.changes);
                 self.rates.record_finished(&mut self.machine, entry.term, self.now);
@@ -586,7 +590,7 @@ impl<W> Replica<W> {
             }
             // Another entry was committed at this index, so the proposal will never be committed.
             for waiter in waiting.waits.into_waiters() {
-                let refusal = self.displaced_error();
+                let refusal = self.overwritten_proposal_error();
                 self.reject(waiter, refusal);
             }
         }
@@ -607,7 +611,7 @@ impl<W> Replica<W> {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Assigned { worker, incarnation, job, fence } => {
-                if self.is_local(&worker, incarnation) {
+                if self.is_local_worker(&worker, incarnation) {
                     let before = Fence(fence.0.saturating_sub(1));
                     let given = self.machine.assignments(&worker, incarnation, before, 1);
                     for assignment in given {
@@ -624,7 +628,7 @@ impl<W> Replica<W> {
                 // A later incarnation may have adopted the attempt.
                 let stopping = self.machine.stopping().get(job).filter(|it| it.fence == fence);
                 let incarnation = stopping.map_or(incarnation, |attempt| attempt.incarnation);
-                if self.is_local(&worker, incarnation) {
+                if self.is_local_worker(&worker, incarnation) {
                     let waits_again =
                         self.machine.job(job).is_some_and(|job| !job.status.is_final());
                     self.out.notices.push(Notice::End { incarnation, job, fence, waits_again });
@@ -634,12 +638,12 @@ impl<W> Replica<W> {
         }
     }
 
-    fn is_local(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
+    fn is_local_worker(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
         self.local_worker.as_ref().is_some_and(|(id, start)| id == worker && *start == incarnation)
     }
 
     /// Sends the built-in worker all of its assignments.
-    fn notify_held_jobs(&mut self) {
+    fn resend_local_assignments(&mut self) {
         if let Some((worker, incarnation)) = &self.local_worker {
             let assignments = self.machine.assignments(worker, *incarnation, Fence(0), usize::MAX);
             self.out.notices.push(Notice::Held { incarnation: *incarnation, assignments });
@@ -696,7 +700,7 @@ impl<W> Replica<W> {
     }
 
     /// Responds to long polls for jobs that finished, changed or were assigned in this turn.
-    fn serve_parked(&mut self) {
+    fn serve_long_polls(&mut self) {
         for job in std::mem::take(&mut self.step.ended_jobs) {
             for (waiter, ids) in self.reads.parked.job_ended(job) {
                 self.respond_to_wait(waiter, ids);
@@ -704,7 +708,7 @@ impl<W> Replica<W> {
         }
         while let Some(worker) = self.step.assigned_workers.pop_first() {
             for (waiter, parked, deadline) in self.reads.parked.worker_given(&worker) {
-                self.recheck_reserve(waiter, parked, deadline);
+                self.recheck_assignment_poll(waiter, parked, deadline);
             }
         }
         if std::mem::take(&mut self.step.has_changed_jobs) {
@@ -721,7 +725,7 @@ impl<W> Replica<W> {
     fn transfer_before_shutdown(&mut self) {
         if self.stopping
             && self.leader.is_some()
-            && let Ok(to) = self.raft.transfer(self.successor())
+            && let Ok(to) = self.raft.transfer(self.pick_transfer_target())
         {
             log::info!("transferring leadership to node {to}");
         }

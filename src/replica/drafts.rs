@@ -91,7 +91,7 @@ impl<W> Replica<W> {
             self.respond(waiter, Reply::Updated(Vec::new()));
             return;
         }
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if let Some(refusal) = updates.iter().find_map(|it| self.oversized_output_error(&it.update))
         {
             return self.reject(waiter, refusal);
@@ -121,7 +121,7 @@ impl<W> Replica<W> {
 
     /// Adds a checkpoint to the next entry.
     pub(super) fn draft_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
         let refusal = write.validation_error().map(Refusal::invalid);
         let refusal = refusal.or_else(|| self.level_rejection(Level::RESILIENCE));
@@ -179,10 +179,10 @@ impl<W> Replica<W> {
     fn propose_jobs(&mut self) {
         if let Some(arrived) = self.drafts.jobs.arrived {
             let draft = std::mem::take(&mut self.drafts.jobs);
-            let pairs = self.place_jobs(&draft.items);
+            let pairs = self.preassign_new_jobs(&draft.items);
             let waits = Waits::Submits(draft.requests);
             if self.propose(Command::SubmitJob(draft.items), arrived, waits).is_some() {
-                self.assign_placed(pairs);
+                self.propose_preassignments(pairs);
             }
         }
     }
@@ -200,7 +200,7 @@ impl<W> Replica<W> {
         if let Some(arrived) = self.drafts.updates.arrived {
             let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
-            let summaries = Refills::summarize(&draft.items);
+            let summaries = Refills::scheduling_updates(&draft.items);
             if let Some(index) = self.propose(report_command(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {

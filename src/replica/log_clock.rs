@@ -85,7 +85,7 @@ impl LogClock {
     }
 
     /// Returns whether a timestamp issued now could lack the cluster's downtime.
-    pub(super) fn is_unset(&self) -> bool {
+    pub(super) fn may_miss_downtime(&self) -> bool {
         self.offset == Offset::Unknown && self.anchor.is_none()
     }
 
@@ -96,13 +96,13 @@ impl LogClock {
         self.at = now;
         self.has_skipped_downtime |= self.stamp.since(steady) >= LONG_DOWNTIME_MS;
         if self.anchor.is_none() {
-            self.confirm(wall, now, voters);
+            self.remember_time_if_agreed(wall, now, voters);
         }
         self.stamp
     }
 
     /// Remembers the current log time, if a majority of the wall clocks agree with each other.
-    pub(super) fn confirm(&mut self, wall: Millis, now: Ticks, voters: usize) {
+    pub(super) fn remember_time_if_agreed(&mut self, wall: Millis, now: Ticks, voters: usize) {
         let range = self.majority_range(wall, now, voters);
         let is_agreed = range.is_some_and(|(low, high)| high.since(low) <= TOLERANCE_MS);
         if is_agreed && self.offset != Offset::Unknown {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn two_readings_of_three_use_the_lower_one() {
+    fn lower_clock_is_used_when_only_two_of_three_nodes_report() {
         let mut clock = clock_with(&[HOUR * 10]);
         assert_eq!(clock.stamp(Millis(HOUR * 11), Ticks(0), 3), Millis(HOUR * 10));
     }
@@ -257,7 +257,7 @@ mod tests {
     fn downtime_advances_log_time_but_a_later_clock_jump_does_not() {
         let mut clock = LogClock::new(Millis(HOUR), Ticks(0));
         clock.set_offset(Offset::Unknown);
-        assert!(clock.is_unset());
+        assert!(clock.may_miss_downtime());
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(HOUR));
         clock.set_offset(Offset::Known(HOUR.cast_signed()));
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(8 * HOUR));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_error_needs_a_majority() {
+    fn clock_skew_is_reported_only_with_a_majority_of_readings() {
         let error = |readings: &[u64], own| {
             clock_with(readings).error_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
         };

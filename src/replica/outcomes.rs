@@ -320,7 +320,7 @@ fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
         BulkOutcome::Unfinished => Ok(BulkState::default()),
         BulkOutcome::Finished { action, rejected, more } => {
             let refused = rejected.iter().filter_map(|(item, why)| {
-                Some(Refusal { item: Some(*item), ..bulk_result(*action, *why).err()? })
+                Some(Refusal { item: Some(*item), ..bulk_job_result(*action, *why).err()? })
             });
             Ok(BulkState { done: !more, refused: refused.collect() })
         }
@@ -338,7 +338,7 @@ fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
 }
 
 /// Returns the error that a job would get from the action's own request.
-fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
+fn bulk_job_result(action: Action, why: Rejection) -> Result<(), Refusal> {
     match why {
         Rejection::NotFound => retry_result(&RetryOutcome::NotFound),
         Rejection::Denied(id) => Err(command_denied_error(id)),

@@ -53,7 +53,7 @@ impl<W> Replica<W> {
     pub(super) fn accepts_message(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
         let listens = self.raft.admits(from, Some(dir), message);
         if listens {
-            self.record_sender(from, dir);
+            self.record_sender_dir(from, dir);
         }
         listens
     }

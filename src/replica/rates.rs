@@ -199,13 +199,13 @@ impl Rates {
 
     /// Counts the changes of the entry that `machine` has just applied, and its submits by task.
     pub(super) fn record_applied(&mut self, machine: &Machine, changes: &[Change]) {
-        self.record_queue_changes(machine.wall(), changes, machine.postponed_jobs());
-        self.tasks.record_submits(machine, machine.wall(), changes);
+        self.record_queue_changes(machine.applied_wall_time(), changes, machine.postponed_jobs());
+        self.tasks.record_submits(machine, machine.applied_wall_time(), changes);
     }
 
     /// Counts by task the jobs and attempts that the last entry ended. `term` is that entry's.
     pub(super) fn record_finished(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
-        let wall = machine.wall();
+        let wall = machine.applied_wall_time();
         for work in machine.drain_ended_work() {
             self.tasks.record_finished(&work, wall);
             self.totals.record(&work, term, now);

@@ -7,7 +7,7 @@ use crate::jobs::intake::ProgressReport;
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
-use crate::replica::capacity::cycle_searches::join_budget_rejection;
+use crate::replica::capacity::cycle_searches::cycle_search_rejection;
 use crate::replica::core::Replica;
 use crate::replica::reads::serving::deadline;
 use crate::replica::reads::{Parked, Read};
@@ -31,7 +31,7 @@ impl<W> Replica<W> {
                 self.propose_single(Command::ForgetWorker(worker), waiter, arrived);
             }
             Request::Heartbeat { worker, incarnation, draining, held } => {
-                if let Some(waiter) = self.admit(waiter, arrived) {
+                if let Some(waiter) = self.admit_or_reject(waiter, arrived) {
                     if held.is_empty()
                         && !draining
                         && self.is_routine_heartbeat(&worker, incarnation)
@@ -116,7 +116,7 @@ impl<W> Replica<W> {
             Request::Reserve { worker, incarnation, after, max, wait_ms } => {
                 let max = usize::try_from(max).unwrap_or(RESERVE_JOBS_MAX).min(RESERVE_JOBS_MAX);
                 let parked = Parked::Worker { worker, incarnation, after, max };
-                self.reserve(waiter, parked, deadline(arrived, wait_ms));
+                self.serve_assignment_poll(waiter, parked, deadline(arrived, wait_ms));
             }
             Request::GetJob { .. }
             | Request::GetJobRecord { .. }
@@ -141,7 +141,7 @@ impl<W> Replica<W> {
                 self.reads.arriving.push(Read::Client { waiter, request, arrived });
             }
             Request::ReadAt { consistency, .. } => {
-                self.read_at(consistency, request, waiter, arrived);
+                self.read_with_consistency(consistency, request, waiter, arrived);
             }
             Request::GetClusterStatus { local } => {
                 self.respond_with_view(local, waiter, |replica| {
@@ -184,7 +184,7 @@ impl<W> Replica<W> {
     /// A progress report may overtake this turn's submits and reports, so there is no need to
     /// propose the drafts first.
     fn report_progress(&mut self, report: ProgressReport, waiter: W, arrived: Ticks) {
-        if let Some(waiter) = self.admit(waiter, arrived) {
+        if let Some(waiter) = self.admit_or_reject(waiter, arrived) {
             self.propose(Command::ReportProgress(report), arrived, Waits::Whole { waiter });
         }
     }
@@ -195,7 +195,7 @@ impl<W> Replica<W> {
         if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.draft_reports(reports, waiter, arrived);
         }
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if let Some(refusal) = self.level_rejection(AttemptReport::required_level(&reports)) {
             return self.reject(waiter, refusal);
         }
@@ -221,7 +221,7 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if process.as_ref().is_some_and(|it| !it.selection.is_empty())
             && let Some(refusal) = self.level_rejection(Level::PLACEMENT)
         {
@@ -235,7 +235,7 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         self.propose_drafts();
-        self.release_previous_non_suspects(
+        self.release_non_suspects_on_restart(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
@@ -259,16 +259,16 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let joined = self.machine.batches_to_search(ids.iter().copied());
+        let joined = self.machine.batches_for_cycle_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
-            return self.reject(waiter, join_budget_rejection(joined));
+            return self.reject(waiter, cycle_search_rejection(joined));
         }
         self.propose_single(command(ids), waiter, arrived);
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.
     fn propose_single(&mut self, command: Command, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         match self.level_rejection(command.level()) {
             Some(refusal) => self.reject(waiter, refusal),
             None => self.propose_after_drafts(command, arrived, Waits::Whole { waiter }),
@@ -277,7 +277,7 @@ impl<W> Replica<W> {
 
     /// Returns the waiter if this node is the leader and the request has not timed out. Otherwise
     /// rejects the request.
-    pub(super) fn admit(&mut self, waiter: W, arrived: Ticks) -> Option<W> {
+    pub(super) fn admit_or_reject(&mut self, waiter: W, arrived: Ticks) -> Option<W> {
         if self.raft.role() != Role::Leader {
             let refusal = self.not_leader_error();
             self.reject(waiter, refusal);
@@ -294,8 +294,8 @@ impl<W> Replica<W> {
     }
 
     fn request_transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
-        match self.raft.transfer(to.or_else(|| self.successor())) {
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        match self.raft.transfer(to.or_else(|| self.pick_transfer_target())) {
             Ok(to) => self.respond(waiter, Reply::Transferred { to }),
             Err(error) => {
                 self.reject(waiter, Refusal::new(Code::FailedPrecondition, error.to_string()));

@@ -41,7 +41,7 @@ impl<W> Replica<W> {
 
     /// Returns the error for a proposal that another entry replaced. The proposal was not applied
     /// and never will be.
-    pub(super) fn displaced_error(&self) -> Refusal {
+    pub(super) fn overwritten_proposal_error(&self) -> Refusal {
         match self.leader_hint() {
             Some(hint) if hint.id != self.config.raft.id => Refusal::not_leader(hint),
             Some(_) | None => {
@@ -262,7 +262,7 @@ impl<W> Replica<W> {
         };
         let intake = known.intake;
         let withdrawn = withdrawn_attempts(&self.machine, known, held);
-        let (leases, growing) = self.leases_of(known, held);
+        let (leases, growing) = self.committed_and_growing_leases(known, held);
         if self.is_being_expired(worker, incarnation) {
             // The proposal cannot be withdrawn, and an acknowledgement would contradict it.
             let text = format!("{worker} is being declared lost; retry in a moment");
@@ -286,7 +286,7 @@ impl<W> Replica<W> {
     /// an image.
     pub(super) fn respond_to_wait(&mut self, waiter: W, ids: Vec<JobId>) {
         let is_on_disk =
-            |id: &JobId| self.machine.job(*id).is_some_and(|it| it.stored_output_len() > 0);
+            |id: &JobId| self.machine.job(*id).is_some_and(|it| it.on_disk_output_len() > 0);
         let has_stored = || self.machine.has_kept_outputs() && ids.iter().any(is_on_disk);
         if ids.len() <= INLINE_WAIT_JOBS_MAX && !has_stored() {
             let reply = from_image::waited(&self.machine, &ids);
@@ -306,8 +306,10 @@ impl<W> Replica<W> {
     pub(super) fn recheck_parked(&mut self) {
         for (waiter, parked, deadline) in self.reads.parked.take_all() {
             match parked {
-                Parked::Jobs { ids, .. } => self.wait_jobs(waiter, ids, deadline),
-                worker @ Parked::Worker { .. } => self.reserve(waiter, worker, deadline),
+                Parked::Jobs { ids, .. } => self.serve_job_wait(waiter, ids, deadline),
+                worker @ Parked::Worker { .. } => {
+                    self.serve_assignment_poll(waiter, worker, deadline)
+                }
                 Parked::Changes(watch) => self.watch(waiter, watch, deadline),
             }
         }

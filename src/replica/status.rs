@@ -95,7 +95,7 @@ impl<W> Replica<W> {
         };
         match status.role {
             _ if heals => "healing",
-            _ if self.raft.stays_rolled_back(member.id) => "rolled-back",
+            _ if self.raft.is_persistently_rolled_back(member.id) => "rolled-back",
             _ if self.cluster.damaged.contains(&member.id) => "damaged",
             _ if status.leader == Some(member.id) => "leader",
             _ if member.is_observer => "observer",
@@ -115,7 +115,7 @@ impl<W> Replica<W> {
             waiting: (self.waiters.len()
                 + self.reads.parked.waiting_count()
                 + self.reads.rounds.open_count()) as u64,
-            log_now: self.machine.wall(),
+            log_now: self.machine.applied_wall_time(),
             rates: self.rates.clone(),
             past_from: self.reads.past.first_index().unwrap_or(self.machine.applied_index()),
         }

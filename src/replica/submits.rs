@@ -3,7 +3,9 @@
 use crate::jobs::command::{Command, NotTaken, SubmitOutcome};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
-use crate::replica::capacity::cycle_searches::{join_budget_rejection, searched_batch};
+use crate::replica::capacity::cycle_searches::{
+    batch_needing_cycle_search, cycle_search_rejection,
+};
 use crate::replica::core::Replica;
 use crate::replica::outcomes::{atomic_rejection, queue_full_error};
 use crate::replica::waiters::{Submit, Waits};
@@ -11,7 +13,7 @@ use crate::types::{JobId, Ticks};
 use crate::wire::message::{Refusal, Reply, Request};
 
 impl<W> Replica<W> {
-    pub(super) fn submit_all(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
+    pub(super) fn submit_coalesced(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
         let is_short = self.capacity_rejection().is_some();
         for (job, waiter) in jobs {
             match self.callers.credential_of(&waiter) {
@@ -23,17 +25,17 @@ impl<W> Replica<W> {
 
     /// Checks whether a job can be proposed. A job that passes uses up some of this turn's
     /// capacity. `is_short` says whether memory or disk space is low, which no proposal changes.
-    fn check_job(&mut self, job: &NewJob, is_short: bool) -> Result<(), Refusal> {
+    fn admit_job(&mut self, job: &NewJob, is_short: bool) -> Result<(), Refusal> {
         if let Some(fault) = job.fault() {
             return Err(Refusal::invalid(fault));
         }
         if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
-        if self.machine.has_no_room(job) && !self.capacity.take_probe(self.now) {
+        if self.machine.has_no_room(job) && !self.capacity.take_full_queue_probe(self.now) {
             return Err(queue_full_error());
         }
-        self.check_join_budget(job).map_or(Ok(()), Err)
+        self.charge_cycle_search_budget(job).map_or(Ok(()), Err)
     }
 
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
@@ -50,15 +52,15 @@ impl<W> Replica<W> {
     }
 
     fn submit_one(&mut self, job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
-        match self.check_job(&job, is_short) {
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
+        match self.admit_job(&job, is_short) {
             Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.reject(waiter, refusal),
         }
     }
 
     pub(super) fn submit_batch(&mut self, jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let ids = jobs.iter().map(|job| job.id).collect();
         let (mut accepted, mut refused) = (jobs, Vec::new());
         refused.reserve_exact(accepted.len());
@@ -66,7 +68,7 @@ impl<W> Replica<W> {
         let is_short = self.capacity_rejection().is_some();
         accepted.retain(|job| {
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
-            let refusal = earlier.or_else(|| self.check_job(job, is_short).err());
+            let refusal = earlier.or_else(|| self.admit_job(job, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
                 rejected.insert(job, refusal);
             }
@@ -82,12 +84,12 @@ impl<W> Replica<W> {
 
     /// Proposes an atomic submit in its own entry. The jobs are accepted or rejected together.
     pub(super) fn submit_atomic(&mut self, jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         if ids.is_empty() {
             return self.respond(waiter, Reply::SubmittedBatch(Vec::new()));
         }
-        match self.check_atomic(&jobs, &ids) {
+        match self.admit_atomic_submit(&jobs, &ids) {
             Ok(()) => {
                 self.propose_after_drafts(
                     Command::SubmitAtomic(jobs),
@@ -99,9 +101,9 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Like [`Replica::check_job`], but for a whole request. The request counts as one submit when
+    /// Like [`Replica::admit_job`], but for a whole request. The request counts as one submit when
     /// the queue is full, and has its own budget for cycle searches.
-    fn check_atomic(&mut self, jobs: &[NewJob], ids: &[JobId]) -> Result<(), Refusal> {
+    fn admit_atomic_submit(&mut self, jobs: &[NewJob], ids: &[JobId]) -> Result<(), Refusal> {
         let reject =
             |position, outcome| Err(atomic_rejection(ids, &NotTaken { position, outcome }));
         let mut faults = jobs.iter().map(NewJob::fault).enumerate();
@@ -109,7 +111,7 @@ impl<W> Replica<W> {
             return reject(position, SubmitOutcome::Invalid(fault));
         }
         if let Some(position) = jobs.iter().position(|job| self.machine.has_no_room(job))
-            && !self.capacity.take_probe(self.now)
+            && !self.capacity.take_full_queue_probe(self.now)
         {
             return reject(position, SubmitOutcome::Exhausted);
         }
@@ -117,9 +119,9 @@ impl<W> Replica<W> {
         if let Some(refusal) = jobs.iter().find_map(|job| self.job_rejection(job, is_short)) {
             return Err(refusal);
         }
-        let joined: Vec<JobId> = jobs.iter().filter_map(searched_batch).collect();
+        let joined: Vec<JobId> = jobs.iter().filter_map(batch_needing_cycle_search).collect();
         if self.machine.is_too_much_to_join(&joined) {
-            return Err(join_budget_rejection(joined));
+            return Err(cycle_search_rejection(joined));
         }
         Ok(())
     }

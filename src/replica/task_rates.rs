@@ -140,7 +140,7 @@ impl TaskSeries {
     }
 
     /// Returns a percentile of the kept durations since a time, by the nearest-rank method.
-    pub(crate) fn duration_ms(&self, since: Millis, percent: usize) -> Option<u64> {
+    pub(crate) fn duration_percentile_ms(&self, since: Millis, percent: usize) -> Option<u64> {
         let recent = self.durations_ms.iter().filter(|(at, _)| *at >= since);
         let mut sorted: Vec<u64> = recent.map(|(_, ms)| *ms).collect();
         sorted.sort_unstable();
@@ -288,7 +288,7 @@ mod tests {
     fn percentiles_are_observed_durations() {
         let durations_ms = (1..=20).map(|ms| (Millis(ms), ms)).collect();
         let series = TaskSeries { durations_ms, ..TaskSeries::default() };
-        let since = |ms| [50, 95].map(|percent| series.duration_ms(Millis(ms), percent));
+        let since = |ms| [50, 95].map(|percent| series.duration_percentile_ms(Millis(ms), percent));
         assert_eq!(since(0), [Some(10), Some(19)]);
         assert_eq!(since(20), [Some(20), Some(20)]);
         assert_eq!(since(21), [None, None]);

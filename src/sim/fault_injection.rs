@@ -78,7 +78,7 @@ impl World {
             if let Some(access) = &mut self.access {
                 access.user.calls.broke(id, now);
             }
-            self.wake_actors();
+            self.schedule_actor_run();
             for peer in (1..=self.plan.nodes).map(NodeId).filter(|peer| *peer != id) {
                 if self.network.can_reach(now, id, peer) {
                     let after = self.network.random_latency_ms(now);

@@ -36,7 +36,7 @@ impl Submitter {
         self.accepted
     }
 
-    pub(super) fn accepted_at(&self) -> u64 {
+    pub(super) fn last_accepted_at(&self) -> u64 {
         self.accepted_at
     }
 

@@ -13,16 +13,16 @@ use crate::sim::{hosts, links, scenarios};
 /// Runs the trial of this name, if there is one. Only `random-links` uses `seed` and `minutes`.
 pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Violation>> {
     Some(match name {
-        "lease-coverage" => lease_coverage(),
-        "bulk-coverage" => bulk_coverage(),
-        "token-coverage" => token_coverage(),
+        "lease-coverage" => check_lease_coverage(),
+        "bulk-coverage" => check_bulk_coverage(),
+        "token-coverage" => check_token_coverage(),
         "bulk-scenario" => scenarios::check_bulk_comparisons(),
         "host-conditions" => hosts::run_every_condition(),
         "link-states" => matrix::run_every_combination(),
         "random-links" => links::run_random(seed, minutes),
         "slow-link" => links::run_seeds(4, &bandwidth::run_very_slow_links),
         "full-uplink" => links::run_seeds(6, &bandwidth::restart_on_shared_uplink),
-        "slow-follower" => links::run_seeds(10, &bandwidth::slow_follower),
+        "slow-follower" => links::run_seeds(10, &bandwidth::run_slow_follower),
         _ => return None,
     })
 }
@@ -32,7 +32,7 @@ fn plan(seed: u64) -> Plan {
 }
 
 /// Checks that the lease workload reaches every case.
-fn lease_coverage() -> Result<(), Violation> {
+fn check_lease_coverage() -> Result<(), Violation> {
     let mut counts = LeaseCounts::default();
     let worlds = (0..200).map(|seed| World::new(plan(seed)));
     for mut world in worlds.filter(|world| world.has_long_attempts) {
@@ -49,7 +49,7 @@ fn lease_coverage() -> Result<(), Violation> {
 }
 
 /// Checks that bulk operations are compared, and releases checked, under faults.
-fn bulk_coverage() -> Result<(), Violation> {
+fn check_bulk_coverage() -> Result<(), Violation> {
     let mut counts = LeaseCounts::default();
     for seed in 0..20 {
         let mut world = World::new(plan(seed));
@@ -63,7 +63,7 @@ fn bulk_coverage() -> Result<(), Violation> {
 }
 
 /// Checks that the token workload reaches every case.
-fn token_coverage() -> Result<(), Violation> {
+fn check_token_coverage() -> Result<(), Violation> {
     let mut reached = [false; 7];
     for mut world in (0..60).map(|seed| World::new(plan(seed))) {
         while let Some(Access { user, checker, .. }) = &world.access {

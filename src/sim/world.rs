@@ -283,7 +283,7 @@ impl World {
             world.actors.use_checkpoints();
         }
         world.start_on_old_version();
-        world.begin_with_spares();
+        world.init_spares_and_operator();
         for id in 1..=nodes {
             world.start_at(NodeId(id), BEGIN_MS);
         }
@@ -313,7 +313,7 @@ impl World {
         report.reread = self.actors.reread();
         let checked = self.checks.total();
         (report.histories, report.operations) = (checked.histories, checked.operations);
-        report.reconfigured = self.oracle.reconfigurations();
+        report.reconfigured = self.oracle.voter_change_count();
         report.committed = self.oracle.commit_index().0;
         report.slots = self.checks.crons_fired();
         report
@@ -407,11 +407,11 @@ impl World {
         }
         let faulty_ms = self.rounds.get(self.round).copied().unwrap_or_default();
         self.schedule_after(faulty_ms, EventKind::Heal);
-        self.wake_actors();
+        self.schedule_actor_run();
     }
 
     fn handle_event(&mut self, what: EventKind) -> Result<(), Violation> {
-        if let Some(awake) = self.recipient_wake_at(&what) {
+        if let Some(awake) = self.paused_recipient_wake_at(&what) {
             // A paused node receives its disk's completions when it wakes.
             self.queue.schedule(awake, what);
             return Ok(());
@@ -442,15 +442,17 @@ impl World {
                 self.step_uplinks();
                 Ok(())
             }
-            EventKind::Clean { node, life, cleanup } => self.clean(node, life, cleanup),
+            EventKind::Clean { node, life, cleanup } => {
+                self.delete_spare_files(node, life, cleanup)
+            }
             EventKind::PeerLost { node, lost } => self.deliver_input(node, Input::PeerLost(lost)),
             EventKind::Synced { node, life, seq } => self.complete_sync(node, life, seq),
             EventKind::Read { node, life, read } => self.complete_read(node, life, &read),
             EventKind::SnapshotWritten { node, life } => self.complete_snapshot(node, life),
-            EventKind::Release { node, life, up_to } => self.release(node, life, up_to),
+            EventKind::Release { node, life, up_to } => self.release_old_segment(node, life, up_to),
             EventKind::Prepare { node, life } => {
                 if let Some(store) = self.store(node, life) {
-                    store.prepare();
+                    store.prepare_next_segment();
                 }
                 Ok(())
             }
@@ -495,7 +497,7 @@ impl World {
                 let Some(fault) = self.faults.get(number).copied() else { return Ok(()) };
                 if self.healed_at.is_none() {
                     self.inject_fault(fault.what);
-                    self.wake_actors();
+                    self.schedule_actor_run();
                 }
                 Ok(())
             }
@@ -518,11 +520,11 @@ impl World {
             (Caller::Submitter, _) => self.submitter_replies.push((corr, reply)),
             (Caller::TokenUser(_), None) => unreachable!("this world has no token user"),
         }
-        self.wake_actors();
+        self.schedule_actor_run();
     }
 
     /// Returns the wake time of a disk event's recipient, if the recipient is paused.
-    fn recipient_wake_at(&self, what: &EventKind) -> Option<u64> {
+    fn paused_recipient_wake_at(&self, what: &EventKind) -> Option<u64> {
         let node = match what {
             EventKind::Synced { node, .. }
             | EventKind::Read { node, .. }
@@ -556,7 +558,7 @@ impl World {
     }
 
     /// Schedules the next run of clients and workers.
-    pub(super) fn wake_actors(&mut self) {
+    pub(super) fn schedule_actor_run(&mut self) {
         let more = self.healed_at.is_none();
         let user_at = self.access.as_ref().map_or(u64::MAX, |access| access.user.wake_at(more));
         let at = self.actors.wake_at(self.now, more).min(user_at.max(self.now + 1));
@@ -603,7 +605,7 @@ impl World {
                 );
             }
         }
-        self.wake_actors();
+        self.schedule_actor_run();
         Ok(())
     }
 

@@ -75,7 +75,7 @@ impl Damage {
         !std::mem::replace(&mut self.state().is_restoring, true)
     }
 
-    pub(super) fn count_restored(&self) {
+    pub(super) fn record_restored_file(&self) {
         let mut state = self.state();
         state.found_count += 1;
         state.restored += 1;
@@ -90,12 +90,12 @@ impl Damage {
     }
 
     /// Returns how many files were restored since the last call.
-    pub(crate) fn take_restored(&self) -> u64 {
+    pub(crate) fn take_restored_count(&self) -> u64 {
         std::mem::take(&mut self.state().restored)
     }
 
     /// Records that a snapshot was abandoned. Returns `false` if repair is not enabled.
-    pub(super) fn abandon_snapshot(&self) -> bool {
+    pub(super) fn record_abandoned_snapshot(&self) -> bool {
         let mut state = self.state();
         state.has_abandoned_snapshot = state.is_repairable;
         self.reported.notify_all();
@@ -116,7 +116,7 @@ impl Damage {
     }
 
     /// Returns whether there is damage, or a repair has not been confirmed by a scrub yet.
-    pub(crate) fn is_suspect(&self) -> bool {
+    pub(crate) fn is_damaged_or_unverified(&self) -> bool {
         let state = self.state();
         state.is_suspect || state.is_restoring || state.is_damaged()
     }
@@ -128,7 +128,7 @@ impl Damage {
     }
 
     /// Returns how many damaged files were found since the start.
-    pub(crate) fn found_count(&self) -> u64 {
+    pub(crate) fn damaged_files_found(&self) -> u64 {
         self.state().found_count
     }
 

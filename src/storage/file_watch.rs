@@ -69,7 +69,7 @@ pub(super) struct FileWatch {
 
 impl Watch<Directory> for FileWatch {
     fn is_attached(&self, log: &Log<Directory>) -> bool {
-        self.has_name(&log.file, &segment_name(log.segment())).unwrap_or(false)
+        self.is_file_at_name(&log.file, &segment_name(log.segment())).unwrap_or(false)
     }
 
     fn check(&mut self, mut watched: Watched<'_, Directory>) -> io::Result<()> {
@@ -78,7 +78,7 @@ impl Watch<Directory> for FileWatch {
                 // The operator may move the original back, so the copy must not get more records.
                 Ok(()) if self.restored == Some(watched.log.segment()) => {
                     watched.log.start_segment(watched.background)?;
-                    self.keeper.record_segment(watched.log.segment())?;
+                    self.keeper.persist_newest_segment(watched.log.segment())?;
                     watched.background.prepare(watched.log.segment() + 1, watched.log.parked());
                 }
                 Ok(()) => {
@@ -116,14 +116,14 @@ impl FileWatch {
         self.check_lock(watched.lock)?;
         self.check_identity()?;
         self.check_segments(watched.log, watched.is_complete)?;
-        self.check_spare(watched.log, watched.background)?;
+        self.check_spare_segment(watched.log, watched.background)?;
         self.check_snapshots()
     }
 
     /// Drops the files that hold no data. One segment's space is enough for a restore, because each
     /// copy frees its original.
     fn reclaim_space(&self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
-        while watched.log.remove_parked()? {}
+        while watched.log.remove_recyclable_file()? {}
         if watched.background.spare().is_some() {
             remove_if_present(&self.disk, &segment_name(watched.log.segment() + 1))?;
             watched.background.discard_spare();
@@ -135,7 +135,7 @@ impl FileWatch {
     /// give two directories the same identity.
     fn check_directory(&self) -> io::Result<()> {
         let (path, handle) = (self.disk.path(), self.disk.handle()?);
-        if self.has_name(&handle, "")? {
+        if self.is_file_at_name(&handle, "")? {
             return Ok(());
         }
         let shown = path.display();
@@ -166,11 +166,11 @@ impl FileWatch {
 
     fn check_lock(&mut self, first_lock: Option<&File>) -> io::Result<()> {
         let Some(held) = self.new_lock.as_ref().or(first_lock) else { return Ok(()) };
-        if self.has_name(held, LOCK)? {
+        if self.is_file_at_name(held, LOCK)? {
             return Ok(());
         }
         // The first file may have been moved back, and this process still holds its lock.
-        if first_lock.map_or(Ok(false), |first| self.has_name(first, LOCK))? {
+        if first_lock.map_or(Ok(false), |first| self.is_file_at_name(first, LOCK))? {
             self.new_lock = None;
             return Ok(());
         }
@@ -212,7 +212,7 @@ impl FileWatch {
         for (number, (file, bytes)) in segments {
             self.check_segment(log, number, file, bytes)?;
         }
-        if !log.has_last_record() {
+        if !log.is_last_record_on_disk() {
             let what = format!("{} has lost its last record", segment_name(log.segment()));
             self.alarm.report_damage(DataFile::Segment(log.segment()), what);
         }
@@ -229,7 +229,7 @@ impl FileWatch {
     ) -> io::Result<()> {
         let name = segment_name(number);
         if let Some(file) = file
-            && !self.has_name(&file, &name)?
+            && !self.is_file_at_name(&file, &name)?
         {
             self.restore(&name, || log.restore_segment(number, &file))?;
             self.restored = self.restored.max(Some(number));
@@ -242,14 +242,14 @@ impl FileWatch {
 
     /// The next segment has no data yet. The log can extend a short one, but a starting node
     /// rejects a segment without a header.
-    fn check_spare(
+    fn check_spare_segment(
         &self,
         log: &Log<Directory>,
         background: &mut Background<File>,
     ) -> io::Result<()> {
         let (number, name) = (log.segment() + 1, segment_name(log.segment() + 1));
         let Some(spare) = background.spare() else { return Ok(()) };
-        if self.has_name(spare, &name)? && spare.size()? >= HEADER_BYTES as u64 {
+        if self.is_file_at_name(spare, &name)? && spare.size()? >= HEADER_BYTES as u64 {
             return Ok(());
         }
         self.restore(&name, || {
@@ -283,14 +283,14 @@ impl FileWatch {
             );
         }
         let value = work()?;
-        self.alarm.damage().count_restored();
+        self.alarm.damage().record_restored_file();
         log::warn!(
             "{name} is repaired; if the directory was copied, never start a node from the copy"
         );
         Ok(value)
     }
 
-    fn has_name(&self, file: &File, name: &str) -> io::Result<bool> {
+    fn is_file_at_name(&self, file: &File, name: &str) -> io::Result<bool> {
         let path = self.disk.path().join(name);
         // Ask only for the inode. Since Linux 6.13, reading a file's timestamps makes the next
         // write update them, which can slow down its sync.

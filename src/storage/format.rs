@@ -95,7 +95,7 @@ impl RecordBuilder {
                 let bytes =
                     rmp_serde::to_vec_named(meta).expect("snapshot metadata can be encoded");
                 self.buffer.push(RESET);
-                self.text(&bytes);
+                self.write_length_prefixed(&bytes);
             }
             Item::Entry(entry) => self.add_entry(entry),
             Item::Commit(index) => {
@@ -119,7 +119,7 @@ impl RecordBuilder {
             EntryKind::Configuration => 1,
             EntryKind::Command => 2,
         });
-        self.text(&entry.data);
+        self.write_length_prefixed(&entry.data);
     }
 
     /// Returns the record's current size, without the trailing blank header.
@@ -148,7 +148,7 @@ impl RecordBuilder {
         self.buffer.extend_from_slice(&value.to_le_bytes());
     }
 
-    fn text(&mut self, bytes: &[u8]) {
+    fn write_length_prefixed(&mut self, bytes: &[u8]) {
         let length = u32::try_from(bytes.len()).expect("data is far shorter than 4 GiB");
         self.buffer.extend_from_slice(&length.to_le_bytes());
         self.buffer.extend_from_slice(bytes);
@@ -163,11 +163,11 @@ pub fn header(place: Place, length: u32, crc: u32, seq: u64) -> Vec<u8> {
     header.extend(crc.to_le_bytes());
     header.extend(GROUP.to_le_bytes());
     header.extend(seq.to_le_bytes());
-    header.extend(header_check(place, &header).to_le_bytes());
+    header.extend(header_checksum(place, &header).to_le_bytes());
     header
 }
 
-fn header_check(place: Place, header: &[u8]) -> u64 {
+fn header_checksum(place: Place, header: &[u8]) -> u64 {
     let mut covered = [0; CHECKED_BYTES + 8];
     let bytes = header.iter().copied().chain(place.segment.to_le_bytes());
     covered.iter_mut().zip(bytes).for_each(|(into, byte)| *into = byte);
@@ -280,7 +280,7 @@ impl Header {
         let crc = reader.u32()?;
         let group = reader.u32()?;
         let seq = reader.u64()?;
-        let is_whole = header_check(place, bytes.get(..CHECKED_BYTES)?) == reader.u64()?;
+        let is_whole = header_checksum(place, bytes.get(..CHECKED_BYTES)?) == reader.u64()?;
         let is_possible = length <= PAYLOAD_BYTES_MAX && group == GROUP && seq <= NUMBER_MAX;
         (is_whole && is_possible).then_some(Self { length, crc, seq })
     }

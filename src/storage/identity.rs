@@ -99,12 +99,12 @@ impl Identity {
         self.newest_segment.unwrap_or(0)
     }
 
-    pub(super) fn last_record(&self) -> Option<u64> {
+    pub(super) fn last_record_seq(&self) -> Option<u64> {
         self.last_record
     }
 
     /// Chooses the lowest format that keeps unsuitable versions from starting.
-    fn with_format(self) -> Self {
+    fn with_lowest_safe_format(self) -> Self {
         let format = match self.mark {
             _ if !self.level.is_first() => FORMAT_UPGRADED,
             Mark::Whole => FORMAT,
@@ -162,7 +162,7 @@ impl<D: Disk> Keeper<D> {
     ///
     /// On a full disk, a later call records the segment. The node must keep running on its
     /// preallocated segments, so that it can drain its backlog.
-    pub(crate) fn record_segment(&self, number: u64) -> io::Result<()> {
+    pub(crate) fn persist_newest_segment(&self, number: u64) -> io::Result<()> {
         let mut identity = self.identity();
         if number <= identity.newest_segment() {
             return Ok(());
@@ -176,7 +176,7 @@ impl<D: Disk> Keeper<D> {
     }
 
     /// Durably records that the log has synced the record with this number.
-    pub(super) fn record_end(&self, seq: u64) -> io::Result<()> {
+    pub(super) fn persist_last_record_seq(&self, seq: u64) -> io::Result<()> {
         self.update(|identity| identity.last_record = Some(seq))
     }
 
@@ -200,7 +200,7 @@ impl<D: Disk> Keeper<D> {
         let mut changed = *identity;
         change(&mut changed);
         if changed != *identity {
-            changed = changed.with_format();
+            changed = changed.with_lowest_safe_format();
             write(&self.disk, &changed)?;
             *identity = changed;
         }
@@ -326,7 +326,7 @@ pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identit
             }
         }
     };
-    let identity = identity.with_format();
+    let identity = identity.with_lowest_safe_format();
     write(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
 }
@@ -380,12 +380,14 @@ mod tests {
     fn interrupted_log_end_update_leaves_a_valid_identity() {
         for step in 0.. {
             let first = Memory::default();
-            Keeper::new(first.clone(), make(&first, NodeId(1)).unwrap()).record_end(3).unwrap();
+            Keeper::new(first.clone(), make(&first, NodeId(1)).unwrap())
+                .persist_last_record_seq(3)
+                .unwrap();
             let disk = first.after_power_cut();
             let keeper = Keeper::new(disk.clone(), load(&disk).unwrap());
             disk.fail_at(step, Fault::Io);
-            let is_recorded = keeper.record_end(7).is_ok();
-            let found = load(&disk.after_power_cut()).unwrap().last_record();
+            let is_recorded = keeper.persist_last_record_seq(7).is_ok();
+            let found = load(&disk.after_power_cut()).unwrap().last_record_seq();
             assert!(found == Some(7) || (found == Some(3) && !is_recorded), "{step}: {found:?}");
             if is_recorded {
                 break;
@@ -399,10 +401,10 @@ mod tests {
         let keeper = Keeper::new(disk.clone(), make(&disk, NodeId(1)).unwrap());
         for (full_from, recorded) in [(0, 0), (u64::MAX, 3)] {
             disk.fail_at(full_from, Fault::Full);
-            keeper.record_segment(3).unwrap();
+            keeper.persist_newest_segment(3).unwrap();
             assert_eq!(load(&disk).unwrap().newest_segment(), recorded);
         }
         disk.fail_at(0, Fault::Io);
-        assert!(keeper.record_segment(4).is_err());
+        assert!(keeper.persist_newest_segment(4).is_err());
     }
 }

@@ -96,7 +96,7 @@ impl<F: DiskFile> Shelf for Segment<F> {
         let catalogue = self.catalogue.upgrade()?;
         let mut catalogue = lock(&catalogue);
         let Some(file) = catalogue.segments.get(&self.number)?.0.clone() else {
-            return Some(catalogue.payloads.hold(self.number));
+            return Some(catalogue.payloads.pin_segment(self.number));
         };
         self.pinned.get_or_init(|| Arc::downgrade(&file));
         Some(file)

@@ -56,13 +56,13 @@ pub(crate) fn restrict_worker_files(path: &Path) {
 }
 
 /// Returns whether the modes of a directory and of a data file let every user read that file.
-pub(crate) fn is_exposed(path: &Path) -> bool {
+pub(crate) fn is_data_world_readable(path: &Path) -> bool {
     let allows = |path: &Path, bit: u32| fs::metadata(path).is_ok_and(|it| it.mode() & bit != 0);
     allows(path, 0o001) && names(path).any(|it| is_data_file(&it) && allows(&path.join(it), 0o004))
 }
 
 /// Returns advice if `error` says that this process may not write to the data directory `path`.
-pub(crate) fn write_advice(error: &io::Error, path: &Path) -> Option<String> {
+pub(crate) fn write_permission_advice(error: &io::Error, path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let (dir, owner) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?.uid())))?;
     let (uid, shown) = (geteuid().as_raw(), dir.display());

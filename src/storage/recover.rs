@@ -106,7 +106,7 @@ pub fn open_log<D: Disk>(
     let identity = if identity.begun { identity } else { identity::begin(disk, identity)? };
     // The identity lags after a crash, and after an earlier version has written the log.
     let keeper = Keeper::new(disk.clone(), identity);
-    keeper.record_segment(recovery.log.segment()).map_err(OpenError::io(identity::NAME))?;
+    keeper.persist_newest_segment(recovery.log.segment()).map_err(OpenError::io(identity::NAME))?;
     Ok((recovery, keeper.now()))
 }
 
@@ -123,7 +123,7 @@ pub fn check<D: Disk>(
     if let Some(what) = survey.missing_tail(identity) {
         return Err(OpenError::Contradiction(what));
     }
-    survey.check_start(reach)
+    survey.check_snapshot_covers_start(reach)
 }
 
 /// The result of a read-only scan of all segments.
@@ -153,7 +153,7 @@ impl<D: Disk> Survey<D> {
             let file = disk.open(&name).map_err(OpenError::io(name.as_str()))?;
             let bytes = read_whole(&file).map_err(OpenError::io(name.as_str()))?;
             let end = scan.read_segment(&bytes, Place { salt, segment: number }, &name)?;
-            check_previous(&ends, number, end.records > 0)?;
+            check_previous_segment(&ends, number, end.records > 0)?;
             ends.insert(number, end);
             segments.insert(number, (Some(Arc::new(file)), bytes.len() as u64));
             if let Some((old, _)) =
@@ -184,7 +184,7 @@ impl<D: Disk> Survey<D> {
         };
         let proof = match self.missing_segment(identity) {
             Some(number) => format!("had reached {}", segment_name(number)),
-            None if self.scan.seq < identity.last_record() => format!(
+            None if self.scan.seq < identity.last_record_seq() => format!(
                 "continued after byte {} when the node last stopped (`raftq recover` can use the \
                  file as it is)",
                 at + length as u64
@@ -211,13 +211,13 @@ impl<D: Disk> Survey<D> {
     }
 
     /// Checks that a snapshot at `reach` covers the entries before the log.
-    pub(super) fn check_start(&self, reach: Index) -> Result<(), OpenError> {
+    pub(super) fn check_snapshot_covers_start(&self, reach: Index) -> Result<(), OpenError> {
         let first = self.first_index();
         if first > reach.next() { Err(OpenError::Gap { first }) } else { Ok(()) }
     }
 
     /// Returns the log for reading without repair, with the term, vote and commit index.
-    pub(super) fn into_readable(self, disk: &D) -> (Shared<D::File>, HardState, Index) {
+    pub(super) fn into_read_only_log(self, disk: &D) -> (Shared<D::File>, HardState, Index) {
         let ScanState { blocks, payloads, hard, commit_index, .. } = self.scan;
         (catalogue(disk, blocks, payloads, self.segments), hard, commit_index)
     }
@@ -245,7 +245,7 @@ impl<D: Disk> Survey<D> {
                 (0, 0, 0)
             }
         };
-        let spare = self.take_spare(number + 1)?;
+        let spare = self.take_spare_segment(number + 1)?;
         let newest = self.segments.get(&number).cloned();
         let (file, bytes) = newest
             .and_then(|(file, bytes)| Some((file?, bytes)))
@@ -285,7 +285,7 @@ impl<D: Disk> Survey<D> {
 
     /// Takes the prepared next segment, if any. An interrupted first batch may have left a header
     /// in that segment. The header must be cleared before the next batch is written.
-    fn take_spare(&mut self, number: u64) -> Result<Option<D::File>, OpenError> {
+    fn take_spare_segment(&mut self, number: u64) -> Result<Option<D::File>, OpenError> {
         let Some((Some(file), _)) = self.segments.remove(&number) else { return Ok(None) };
         self.seal_last_record(file.as_ref(), number, 0, 0)?;
         Ok(Arc::into_inner(file))
@@ -378,7 +378,7 @@ pub(crate) fn stray_warning(name: &str) -> String {
 
 /// Checks the previous segment against two invariants. A segment is created only after its
 /// predecessor has a record. A segment is written to only after its predecessor has ended cleanly.
-fn check_previous(
+fn check_previous_segment(
     ends: &BTreeMap<u64, End>,
     number: u64,
     has_records: bool,

@@ -412,7 +412,7 @@ impl<D: Disk> Storage<D> {
         let seq = batch.seq;
         if self.log.try_send(LogTask::Persist(batch)).is_err() {
             // The thread has already reported a failure, or more than one batch is outstanding.
-            self.fail(format!("the log thread did not accept batch {seq}"));
+            self.report_disk_failure(format!("the log thread did not accept batch {seq}"));
         }
     }
 
@@ -420,7 +420,7 @@ impl<D: Disk> Storage<D> {
     /// exists only for compatibility: a node sets no handler.
     pub fn set_inline(&self, handler: InlineHandler) {
         if self.log.try_send(LogTask::SetInline(handler)).is_err() {
-            self.fail("the log thread did not accept the inline handler".into());
+            self.report_disk_failure("the log thread did not accept the inline handler".into());
         }
     }
 
@@ -453,7 +453,7 @@ impl<D: Disk> Storage<D> {
 
     /// Releases entries that a durable snapshot covers, then sends [`Event::Released`].
     pub fn release(&self, up_to: Index) {
-        let trims = matches!(self.snapshots.sizes(), [former, newest]
+        let trims = matches!(self.snapshots.two_newest_sizes(), [former, newest]
             if former >= TRIM_BYTES_MIN && newest < former / 2);
         let is_idle = self.log.len() < LOG_WAITING_MAX / 2;
         if !is_idle || self.log.try_send(LogTask::Release { up_to, trims }).is_err() {
@@ -471,7 +471,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Returns whether a snapshot was abandoned for lack of space since the last call.
-    pub(crate) fn take_lack_of_space(&self) -> bool {
+    pub(crate) fn take_snapshot_no_space_flag(&self) -> bool {
         self.lacked_space.swap(false, Ordering::Relaxed)
     }
 
@@ -493,7 +493,7 @@ impl<D: Disk> Storage<D> {
     /// Writes and drops an image on the snapshot thread, and then sends [`Event::SnapshotWritten`].
     pub fn write_snapshot(&self, meta: SnapshotMeta, source: Source) {
         if self.images.try_send(SnapshotTask::Write(meta, SourceBox(source))).is_err() {
-            self.fail("the snapshot thread did not accept a write request".into());
+            self.report_disk_failure("the snapshot thread did not accept a write request".into());
         }
     }
 
@@ -518,7 +518,7 @@ impl<D: Disk> Storage<D> {
         &self.stats
     }
 
-    fn fail(&self, what: String) {
+    fn report_disk_failure(&self, what: String) {
         if !self.events.try_send(Event::Failed { what }) {
             log::error!("could not report a disk failure to the Raft thread");
         }
@@ -531,7 +531,7 @@ impl Storage {
         let alarm = lock(&self.catalogue).alarm.clone();
         let watch = FileWatch::new(self.keeper(), self.snapshots(), alarm);
         if self.log.try_send(LogTask::Watch(Box::new(watch))).is_err() {
-            self.fail("the log thread did not start watching its files".into());
+            self.report_disk_failure("the log thread did not start watching its files".into());
         }
     }
 
@@ -547,7 +547,7 @@ impl Storage {
 
     /// Records the end of the log, so that the next start cannot mistake lost records for a torn
     /// write. Call this method after the last batch.
-    pub(crate) fn record_end(&self, timeout: Duration) -> io::Result<()> {
+    pub(crate) fn persist_log_end(&self, timeout: Duration) -> io::Result<()> {
         let (done, recorded) = bounded(1);
         // A rejected task closes the channel.
         let _is_rejected = self.log.try_send(LogTask::RecordEnd(done)).is_err();
@@ -586,8 +586,8 @@ impl<D: Disk> LogThread<D> {
         let mut deferred = None;
         let mut cleaning = None;
         loop {
-            self.check_if_due()?;
-            releasing = releasing.max(deferred.take_if(|_| !self.log.is_held()));
+            self.check_files_if_due()?;
+            releasing = releasing.max(deferred.take_if(|_| !self.log.is_oldest_segment_pinned()));
             let task = if let Some((batch, _)) = self.blocked.take_if(|(_, at)| *at <= now()) {
                 Some(LogTask::Persist(batch))
             } else if releasing.is_some() || is_trimming || cleaning.is_some() {
@@ -626,33 +626,33 @@ impl<D: Disk> LogThread<D> {
                     let retired = self
                         .log
                         .retire(number, &mut self.background)
-                        .and_then(|()| self.record_position());
+                        .and_then(|()| self.persist_log_position());
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 Some(LogTask::Watch(watch)) => self.watch = Some(watch),
                 Some(LogTask::Check(done)) => {
-                    self.check_files(true).map_err(check_error)?;
+                    self.check_files(true).map_err(file_check_error_message)?;
                     let _caller_is_gone = done.try_send(()).is_err();
                 }
                 Some(LogTask::RecordEnd(done)) => {
-                    let recorded = self.keeper.record_end(self.log.seq);
+                    let recorded = self.keeper.persist_last_record_seq(self.log.seq);
                     let _caller_is_gone = done.try_send(recorded).is_err();
                 }
                 None => {}
             }
             if let Some((up_to, closes_sent_files)) = cleaning {
-                if !self.shrink(|log| log.delete_oldest(up_to))? {
+                if !self.release_one_file(|log| log.delete_oldest(up_to))? {
                     cleaning = None;
                     self.finish_release(SnapshotTask::Clean(closes_sent_files));
                 }
             } else if let Some(up_to) = releasing
-                && !self.shrink(|log| log.release_oldest(up_to))?
+                && !self.release_one_file(|log| log.release_oldest(up_to))?
             {
-                deferred = releasing.take().filter(|_| self.log.is_held());
+                deferred = releasing.take().filter(|_| self.log.is_oldest_segment_pinned());
                 self.finish_release(SnapshotTask::Forget(self.log.first_index()));
             } else if is_trimming && releasing.is_none() {
-                let removed = self.log.remove_parked();
+                let removed = self.log.remove_recyclable_file();
                 is_trimming =
                     removed.map_err(|error| format!("old log files cannot be removed: {error}"))?;
             }
@@ -666,19 +666,23 @@ impl<D: Disk> LogThread<D> {
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        self.check_last_record().map_err(check_error)?;
+        self.check_last_record().map_err(file_check_error_message)?;
         self.log.seal().map_err(|error| format!("the log cannot be sealed: {error}"))?;
         while self.watch.is_some() {
             match self.tasks.recv_timeout(self.check_at.saturating_duration_since(now())) {
-                Err(RecvTimeoutError::Timeout) => self.check_if_due()?,
+                Err(RecvTimeoutError::Timeout) => self.check_files_if_due()?,
                 received => return Ok(received.ok()),
             }
         }
         Ok(self.tasks.recv().ok())
     }
 
-    fn check_if_due(&mut self) -> Result<(), String> {
-        if now() < self.check_at { Ok(()) } else { self.check_files(false).map_err(check_error) }
+    fn check_files_if_due(&mut self) -> Result<(), String> {
+        if now() < self.check_at {
+            Ok(())
+        } else {
+            self.check_files(false).map_err(file_check_error_message)
+        }
     }
 
     fn check_files(&mut self, is_complete: bool) -> io::Result<()> {
@@ -699,7 +703,10 @@ impl<D: Disk> LogThread<D> {
     }
 
     /// Releases one file. Returns whether more may be ready for release.
-    fn shrink(&mut self, step: impl Fn(&mut Log<D>) -> io::Result<bool>) -> Result<bool, String> {
+    fn release_one_file(
+        &mut self,
+        step: impl Fn(&mut Log<D>) -> io::Result<bool>,
+    ) -> Result<bool, String> {
         let released = step(&mut self.log)
             .map_err(|error| format!("old log files cannot be removed: {error}"))?;
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
@@ -708,18 +715,18 @@ impl<D: Disk> LogThread<D> {
 
     /// Notices an overwritten segment before the next record hides the gap from the checks.
     fn check_last_record(&mut self) -> io::Result<()> {
-        match self.watch.is_some() && !self.log.has_last_record() {
+        match self.watch.is_some() && !self.log.is_last_record_on_disk() {
             true => self.check_files(true),
             false => Ok(()),
         }
     }
 
     /// Ensures that a restart either finds the last record or reports its loss.
-    fn record_position(&mut self) -> io::Result<()> {
+    fn persist_log_position(&mut self) -> io::Result<()> {
         if self.watch.as_ref().is_some_and(|watch| !watch.is_attached(&self.log)) {
             self.check_files(true)?;
         }
-        self.keeper.record_segment(self.log.segment())
+        self.keeper.persist_newest_segment(self.log.segment())
     }
 
     /// Writes a batch. On a full disk, a running node's batch waits while this thread deletes what
@@ -734,7 +741,7 @@ impl<D: Disk> LogThread<D> {
             }
             appended => appended?,
         };
-        self.record_position()?;
+        self.persist_log_position()?;
         if batch.healed {
             self.keeper.mark(Mark::Whole).map_err(io::Error::other)?;
             log::info!("this node has finished healing");
@@ -758,7 +765,7 @@ impl<D: Disk> LogThread<D> {
     }
 }
 
-fn check_error(error: io::Error) -> String {
+fn file_check_error_message(error: io::Error) -> String {
     format!("the data files cannot be checked or restored: {error}")
 }
 
@@ -845,7 +852,7 @@ fn snapshot_thread<D: Disk>(
                     }
                     Err(error)
                         if (error.is_abandoned() || error.is_missing())
-                            && damage.abandon_snapshot() =>
+                            && damage.record_abandoned_snapshot() =>
                     {
                         log::warn!(
                             "the snapshot at {index} is postponed until damage is repaired: {error}"

@@ -109,11 +109,11 @@ impl Pool {
         drop(state);
         self.queued.notify_one();
         if grows && let Err(error) = (self.start)(self.name, Box::new(move || self.serve(false))) {
-            self.continue_without_thread(&error);
+            self.handle_thread_start_failure(&error);
         }
     }
 
-    fn continue_without_thread(&self, error: &io::Error) {
+    fn handle_thread_start_failure(&self, error: &io::Error) {
         let mut state = self.lock();
         state.threads -= 1;
         state.failed_starts += 1;

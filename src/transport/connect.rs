@@ -105,7 +105,7 @@ mod tests {
     }
 
     /// Addresses up to `deaf` never respond, the fourth succeeds, and the others refuse.
-    fn call(names: &Names, deaf: u8) -> io::Result<SocketAddr> {
+    fn connect_to_mock_addrs(names: &Names, deaf: u8) -> io::Result<SocketAddr> {
         let patience = Duration::from_secs(20);
         let attempt = |at: SocketAddr| async move {
             if (1..=deaf).any(|last| at == addr(last)) {
@@ -119,20 +119,20 @@ mod tests {
     #[test]
     fn unresponsive_address_yields_to_a_working_one() {
         let names = names(4);
-        assert_eq!(call(&names, 1).unwrap(), addr(4));
+        assert_eq!(connect_to_mock_addrs(&names, 1).unwrap(), addr(4));
         assert_eq!(names.addrs(NAME), [addr(4), addr(1), addr(2), addr(3)]);
     }
 
     #[test]
     fn failures_are_reported_per_address() {
         let names = names(3);
-        let error = call(&names, 0).unwrap_err();
+        let error = connect_to_mock_addrs(&names, 0).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         let text = error.to_string();
         let at = |last: u8| text.find(&format!("192.0.2.{last}: ")).expect("it is named");
         assert!(at(1) < at(2) && at(2) < at(3), "{text}");
         names.failed(NAME, addr(1));
-        assert_eq!(call(&names, 0).unwrap_err().to_string(), text);
+        assert_eq!(connect_to_mock_addrs(&names, 0).unwrap_err().to_string(), text);
     }
 
     #[test]

@@ -103,7 +103,7 @@ impl Session {
         matches!(self.state().stream, TlsStream::Client(_))
     }
 
-    pub(in crate::transport) fn put_back(&self, byte: Option<u8>) {
+    pub(in crate::transport) fn unread_byte(&self, byte: Option<u8>) {
         self.state().peeked = byte;
     }
 
@@ -287,7 +287,7 @@ impl Connector {
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Session> {
         let connector = TlsConnector::from(self.config());
         let session = connector.connect(server_name(host)?, socket).await;
-        Ok(Session::new(session.map_err(with_advice)?.into()))
+        Ok(Session::new(session.map_err(explain_certificate_error)?.into()))
     }
 
     /// The blocking version of [`Self::connect`].
@@ -296,7 +296,7 @@ impl Connector {
         let mut session = session.map_err(io::Error::other)?;
         let mut socket = socket;
         while session.is_handshaking() {
-            session.complete_io(&mut socket).map_err(with_advice)?;
+            session.complete_io(&mut socket).map_err(explain_certificate_error)?;
         }
         Ok(Box::new(StreamOwned::new(session, socket)))
     }
@@ -344,7 +344,7 @@ struct AdviceError(&'static str);
 
 /// Describes a failure of TLS on a link to a peer. Returns `None` for a failure of the network.
 #[cfg(feature = "server")]
-pub(crate) fn tls_failure(error: &io::Error) -> Option<String> {
+pub(crate) fn describe_tls_failure(error: &io::Error) -> Option<String> {
     use rustls::AlertDescription::{BadCertificate, CertificateExpired, DecryptError, UnknownCA};
     use rustls::Error::AlertReceived;
     let inner = error.get_ref()?;
@@ -363,7 +363,7 @@ pub(crate) fn tls_failure(error: &io::Error) -> Option<String> {
 }
 
 /// Rewords the errors that an operator can fix: dates and trust.
-fn with_advice(error: io::Error) -> io::Error {
+fn explain_certificate_error(error: io::Error) -> io::Error {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer,
         UnsupportedSignatureAlgorithmForPublicKeyContext as OtherKeyType,

@@ -13,13 +13,17 @@ use crate::transport::expiry::Expiry;
 use crate::transport::tls::inspect;
 
 /// Returns `None` if the node does not use TLS or does not respond within `limit`.
-pub(crate) async fn expiry_at(names: &Names, addr: &str, limit: Duration) -> Option<Expiry> {
+pub(crate) async fn fetch_node_cert_expiry(
+    names: &Names,
+    addr: &str,
+    limit: Duration,
+) -> Option<Expiry> {
     let attempt = async |at| inspect(TcpStream::connect(at).await?).await;
     timeout(limit, reach(names, addr, limit, attempt)).await.ok()?.ok()
 }
 
 /// Inspects several nodes concurrently, and blocks for at most `limit`.
-pub(crate) fn expiries_at(addrs: &[&str], limit: Duration) -> Vec<Option<Expiry>> {
+pub(crate) fn fetch_node_cert_expiries(addrs: &[&str], limit: Duration) -> Vec<Option<Expiry>> {
     let names = Names::default();
-    block_on(join_all(addrs.iter().map(|addr| expiry_at(&names, addr, limit))))
+    block_on(join_all(addrs.iter().map(|addr| fetch_node_cert_expiry(&names, addr, limit))))
 }

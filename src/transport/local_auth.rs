@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_covers_one_connection_until_it_is_dropped() {
+    fn local_auth_proof_covers_one_connection_until_dropped() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let node = listener.local_addr().unwrap();
         let streams = [(); 2].map(|()| TcpStream::connect(node).unwrap());

@@ -143,7 +143,7 @@ impl CaBundle {
 }
 
 #[cfg(feature = "server")]
-pub(crate) async fn inspect(_socket: TcpStream) -> io::Result<Expiry> {
+pub(crate) async fn fetch_certificate_expiry(_socket: TcpStream) -> io::Result<Expiry> {
     Err(io::Error::other(MISSING))
 }
 

@@ -88,7 +88,7 @@ impl Stream {
             None => self.socket.peek(&mut first).await?,
             Some(tls) => {
                 let count = (&mut &*self).read(&mut first).await?;
-                tls.put_back(first.first().copied().filter(|_| count > 0));
+                tls.unread_byte(first.first().copied().filter(|_| count > 0));
                 count
             }
         };

@@ -11,7 +11,7 @@ pub use crate::transport::no_encryption::{
 };
 
 #[cfg(all(feature = "server", feature = "tls"))]
-pub(crate) use crate::transport::encryption::tls_failure;
+pub(crate) use crate::transport::encryption::describe_tls_failure;
 #[cfg(all(feature = "server", not(feature = "tls")))]
 pub(crate) use crate::transport::no_encryption::{CaBundle, inspect, tls_failure};
 #[cfg(all(feature = "server", feature = "tls"))]

@@ -82,10 +82,10 @@ impl CaBundle {
     ///
     /// A node always presents its CA, for two reasons. A ticket holder knows only the CA's hash,
     /// and `cluster status` reads the CA's expiry from the handshake.
-    pub(crate) fn complete_chain(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
+    pub(crate) fn chain_with_issuing_ca(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
         let chain = certificates(pem)?;
         let leaf = chain.first().ok_or("it contains no certificate")?;
-        let issuers = issuers(leaf, &chain, &self.certificates);
+        let issuers = issuer_path_to_trusted_ca(leaf, &chain, &self.certificates);
         let expiry = expiry(leaf, &issuers).ok_or("it is not a valid X.509 certificate")?;
         let missing = issuers.iter().copied().filter(|issuer| !chain.contains(issuer));
         let pem: String = chain.iter().chain(missing).map(|der| to_pem(der)).collect();
@@ -147,12 +147,12 @@ fn describe(error: &Error, usage: &str) -> String {
     }
 }
 
-fn x509<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+fn parse_x509_der<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
 }
 
 fn validity(der: &CertificateDer<'_>) -> Option<Validity> {
-    let parsed = x509(der)?;
+    let parsed = parse_x509_der(der)?;
     let (start, end) = (parsed.validity().not_before, parsed.validity().not_after);
     Some(Validity { not_before: start.timestamp(), not_after: end.timestamp() })
 }
@@ -160,7 +160,9 @@ fn validity(der: &CertificateDer<'_>) -> Option<Validity> {
 /// Compares names and key identifiers. Signatures are not checked, because the result only selects
 /// which dates to report.
 fn is_issued_by(child: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
-    let (Some(child), Some(issuer)) = (x509(child), x509(issuer)) else { return false };
+    let (Some(child), Some(issuer)) = (parse_x509_der(child), parse_x509_der(issuer)) else {
+        return false;
+    };
     let wanted = child.extensions().iter().find_map(|extension| {
         let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else {
             return None;
@@ -179,7 +181,7 @@ fn is_issued_by(child: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool
 
 /// Returns the path from `leaf` up to the first trusted CA. A chain may also contain unrelated
 /// certificates, such as the previous CA after a rotation, and their dates do not matter.
-fn issuers<'a>(
+fn issuer_path_to_trusted_ca<'a>(
     leaf: &'a CertificateDer<'static>,
     chain: &'a [CertificateDer<'static>],
     trusted: &'a [CertificateDer<'static>],
@@ -214,6 +216,7 @@ fn expiry(leaf: &CertificateDer<'_>, issuers: &[&CertificateDer<'_>]) -> Option<
 pub(crate) async fn inspect(socket: TcpStream) -> io::Result<Expiry> {
     let connector = Connector::unverified().map_err(io::Error::other)?;
     let chain = connector.connect("localhost", socket).await?.peer_chain();
-    let found = chain.first().and_then(|leaf| expiry(leaf, &issuers(leaf, &chain, &[])));
+    let found =
+        chain.first().and_then(|leaf| expiry(leaf, &issuer_path_to_trusted_ca(leaf, &chain, &[])));
     found.ok_or_else(|| io::Error::other("the node presented no valid certificate"))
 }

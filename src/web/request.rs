@@ -81,13 +81,17 @@ fn budget_share_for(budget: &Budget, path: &str) -> usize {
 
 /// Reserves the memory of a parsed form. One that exceeds half of the share is served without
 /// another of its kind.
-fn reserve_parsed(budget: &Budget, share: usize, bytes: usize) -> Result<Hold, Refusal> {
+fn reserve_parsed_body_memory(
+    budget: &Budget,
+    share: usize,
+    bytes: usize,
+) -> Result<Hold, Refusal> {
     if bytes / 2 > budget.bytes_max() {
         let text = "the request needs more memory than this node has for it: send it in parts";
         return Err(Refusal::invalid(text));
     }
     let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share / 2 + 1) } else { 0 };
-    budget.reserve_below(counted, share).ok_or_else(busy_error)
+    budget.reserve_within_limit(counted, share).ok_or_else(busy_error)
 }
 
 /// A permit to parse a large body.
@@ -161,7 +165,7 @@ impl Call {
                 if needed > whole.capacity() {
                     let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
                     let counted = capacity.saturating_sub(whole.capacity().max(FREE_BODY_BYTES));
-                    holds.push(budget.reserve_below(counted, share).ok_or_else(busy_error)?);
+                    holds.push(budget.reserve_within_limit(counted, share).ok_or_else(busy_error)?);
                     whole.reserve_exact(capacity - whole.len());
                 }
                 whole.extend_from_slice(&data);
@@ -177,17 +181,17 @@ impl Call {
         let (budget, share) = (&self.ctx.bytes_partial, self.budget_share());
         // A request must fit once it is the only one.
         let left = share.saturating_sub(self.holds.iter().map(Hold::bytes).sum());
-        self.holds.push(reserve_parsed(budget, share, bytes.min(left))?);
+        self.holds.push(reserve_parsed_body_memory(budget, share, bytes.min(left))?);
         Ok(())
     }
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
-        self.object_with(parse_json).await
+        self.parse_object_with(parse_json).await
     }
 
     /// Like [`Call::object`], with another parser.
-    pub(in crate::web) async fn object_with<T: Send + 'static>(
+    pub(in crate::web) async fn parse_object_with<T: Send + 'static>(
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
@@ -198,8 +202,9 @@ impl Call {
             if body.trim_ascii_start().starts_with(b"[") {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
-            let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
-            let hold = reserve_parsed(&budget, share, values * VALUE_BYTES)?;
+            let values =
+                input_limits::check_streamed_json(body).map_err(invalid)?.min(body.len() / 2);
+            let hold = reserve_parsed_body_memory(&budget, share, values * VALUE_BYTES)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
         });
@@ -226,12 +231,12 @@ impl Call {
 
 /// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
 pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    parse_exactly(body).or_else(|error| {
+    parse_json_with_error_path(body).or_else(|error| {
         if !is_null_error(&error) {
             return Err(error);
         }
         serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
-        parse_exactly(&super::null_members::blank_null_members(body))
+        parse_json_with_error_path(&super::null_members::blank_null_members(body))
     })
 }
 
@@ -241,7 +246,7 @@ pub(in crate::web) fn is_null_error(error: &serde_json::Error) -> bool {
 
 /// An error names the key with the invalid value. Tracking keys is slow, so it is done in a second
 /// pass, only after an error.
-fn parse_exactly<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+fn parse_json_with_error_path<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let mut body = serde_json::Deserializer::from_slice(body);
         match serde_path_to_error::deserialize::<_, T>(&mut body) {
@@ -283,15 +288,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_dense_job_list_fits_the_budget() {
+    fn parse_memory_budget_admits_one_large_job_list_at_a_time() {
         let budget = Budget::new(128 << 20);
         let share = 96 << 20;
         for bytes in [9000 * 153 * VALUE_BYTES, BODY_BYTES_MAX / 2 * VALUE_BYTES] {
-            let _first = reserve_parsed(&budget, share, bytes).unwrap();
+            let _first = reserve_parsed_body_memory(&budget, share, bytes).unwrap();
             assert!(
-                reserve_parsed(&budget, share, bytes).is_err_and(|refusal| refusal.is_retryable())
+                reserve_parsed_body_memory(&budget, share, bytes)
+                    .is_err_and(|refusal| refusal.is_retryable())
             );
-            assert!(reserve_parsed(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
+            assert!(
+                reserve_parsed_body_memory(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES)
+                    .is_ok()
+            );
         }
     }
 
@@ -310,11 +319,12 @@ mod tests {
         let budget = Budget::new(24 << 20);
         let share = 18 << 20;
         let _bodies = budget.hold(share).unwrap();
-        assert!(reserve_parsed(&budget, share, FREE_PARSED_BYTES).is_ok());
-        assert!(reserve_parsed(&budget, share, FREE_PARSED_BYTES + 1).is_err());
+        assert!(reserve_parsed_body_memory(&budget, share, FREE_PARSED_BYTES).is_ok());
+        assert!(reserve_parsed_body_memory(&budget, share, FREE_PARSED_BYTES + 1).is_err());
         assert!(budget.hold(crate::wire::frame::BODY_BYTES_MAX).is_some());
         assert!(
-            reserve_parsed(&budget, share, 49 << 20).is_err_and(|refusal| !refusal.is_retryable())
+            reserve_parsed_body_memory(&budget, share, 49 << 20)
+                .is_err_and(|refusal| !refusal.is_retryable())
         );
     }
 }

@@ -187,7 +187,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     let pass = match AttemptId::from_pass(&pass) {
         None => pass,
         Some(attempt) => {
-            match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
+            match authorize_job_token_route(&ctx, attempt, &head.method, head.uri.path()).await {
                 // The route itself checks each element of an array.
                 Ok(id) if id != attempt.job && head.uri.path().ends_with("/inputs") => pass,
                 Ok(_) => Arc::new(Pass::full("")),
@@ -221,18 +221,19 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
 
 /// Checks that a job token allows the requested route. Each allowed route accesses only the job in
 /// its path, which is returned, or that job's inputs.
-async fn check_job_route(
+async fn authorize_job_token_route(
     ctx: &Ctx,
     attempt: AttemptId,
     method: &Method,
     path: &str,
 ) -> Result<JobId, Refusal> {
-    let id = job_of_route(attempt.job, method, path).ok_or_else(login::job_token_scope_error)?;
-    login::check_readable(ctx, attempt, vec![id]).await.map(|()| id)
+    let id = job_token_route_target(attempt.job, method, path)
+        .ok_or_else(login::job_token_scope_error)?;
+    login::check_job_token_can_read(ctx, attempt, vec![id]).await.map(|()| id)
 }
 
 /// Returns the job that a route accesses, if the command of job `own` may use that route.
-fn job_of_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
+fn job_token_route_target(own: JobId, method: &Method, path: &str) -> Option<JobId> {
     let path = path.strip_prefix(API)?.strip_prefix("jobs/")?;
     let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
     let id: JobId = id.parse().ok()?;

@@ -29,7 +29,7 @@ const SLICE_DIVISOR: usize = 2;
 pub(super) fn read(name: &'static str, body: &Bytes) -> Result<(Vec<NewJob>, bool), WireError> {
     let (mut jobs, atomic) = match fast_path::decode_submit_batch(body) {
         Some(jobs) => (jobs, false),
-        None => read_any(name, body)?,
+        None => decode_batch_slow_path(name, body)?,
     };
     let payloads: usize = jobs.iter_mut().filter_map(payload).map(|bytes| bytes.len()).sum();
     if body.len() < SLICE_BYTES_MIN || payloads < body.len() / SLICE_DIVISOR {
@@ -41,7 +41,10 @@ pub(super) fn read(name: &'static str, body: &Bytes) -> Result<(Vec<NewJob>, boo
 }
 
 /// Decodes any form that the fast path does not handle. Payloads are slices of `body`.
-pub(super) fn read_any(name: &'static str, body: &Bytes) -> Result<(Vec<NewJob>, bool), WireError> {
+pub(super) fn decode_batch_slow_path(
+    name: &'static str,
+    body: &Bytes,
+) -> Result<(Vec<NewJob>, bool), WireError> {
     named::decode_seed(name, body, Jobs(body))
 }
 

@@ -25,7 +25,9 @@ use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
-use crate::wire::error::{WireError, check_count, check_header, check_valid, kind_name};
+use crate::wire::error::{
+    WireError, check_count, check_header, checked_kind_name, reject_if_invalid,
+};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::health::StatusBody;
 use crate::wire::members::ChangeMembersBody;
@@ -130,7 +132,7 @@ impl Request {
             Self::ListJobs(filter) => named::append(filter, out),
             Self::ListJobsBySubmission(filter) => {
                 let key = named::encode(&ListOrder { by_submission: Some(true) });
-                reads::add_pair(&named::encode(filter), &key, out);
+                reads::merge_encoded_maps(&named::encode(filter), &key, out);
             }
             Self::ListQueues(filter) => named::append(filter, out),
             Self::ReportProgress(report) => {
@@ -149,11 +151,11 @@ impl Request {
             Self::ReadOutput(asked) => named::append(asked, out),
             Self::ReadOutputAtLeader(asked) => {
                 let key = named::encode(&AtLeader { at_leader: Some(true) });
-                reads::add_pair(&named::encode(asked), &key, out);
+                reads::merge_encoded_maps(&named::encode(asked), &key, out);
             }
             Self::ReadInputs(asked) => named::append(asked, out),
             &Self::GetHealth { local } => named::append(&StatusBody { local, findings: true }, out),
-            derived_request!() => self.write_derived(out),
+            derived_request!() => self.write_macro_derived_body(out),
         }
     }
 
@@ -161,7 +163,7 @@ impl Request {
     /// either rejected or capped. Later code does not check the limits again. As an exception, each
     /// job of a batch is validated when it is applied.
     pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_request, "a request")?;
+        let name = checked_kind_name(frame, kind::is_request, "a request")?;
         check_header(frame)?;
         if frame.kind == kind::SUBMIT_JOB
             && let Some(job) = fast_path::decode_submit(&frame.body)
@@ -170,8 +172,8 @@ impl Request {
         }
         let request = Self::read(name, frame)?;
         match reads::is_read(frame.kind) {
-            true => reads::with_consistency(name, &frame.body, request),
-            false => rights::with_by(name, &frame.body, request),
+            true => reads::wrap_if_has_consistency(name, &frame.body, request),
+            false => rights::wrap_if_has_caller_field(name, &frame.body, request),
         }
     }
 
@@ -225,7 +227,7 @@ impl Request {
                 Ok(Self::ReleaseJobs(release.into()))
             }
             kind::REPORT_PROGRESS => read_progress(name, body),
-            _ => Self::read_derived(name, frame),
+            _ => Self::read_macro_derived_body(name, frame),
         }
     }
 }
@@ -246,7 +248,7 @@ fn read_progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
 
 fn read_submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let job: NewJob = named::decode(name, body)?;
-    check_valid(name, job.fault())?;
+    reject_if_invalid(name, job.fault())?;
     Ok(Request::SubmitJob(job))
 }
 
@@ -282,7 +284,7 @@ struct ListOrder {
 
 fn read_list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: Filter = named::decode(name, body)?;
-    check_valid(name, filter.fault())?;
+    reject_if_invalid(name, filter.fault())?;
     let limit_max = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let limit = filter.limit.min(limit_max);
     let filter = Box::new(Filter { limit, ..filter });
@@ -306,7 +308,7 @@ fn read_retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError
 
 fn read_change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let LimitsBody { limits } = named::decode(name, body)?;
-    check_valid(name, limits.fault())?;
+    reject_if_invalid(name, limits.fault())?;
     Ok(Request::ChangeLimits(limits))
 }
 
@@ -319,7 +321,7 @@ fn read_list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireErro
 
 fn read_write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let write: CheckpointWrite = named::decode(name, body)?;
-    check_valid(name, write.validation_error())?;
+    reject_if_invalid(name, write.validation_error())?;
     Ok(Request::WriteCheckpoint(Box::new(write)))
 }
 
@@ -378,7 +380,7 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
             return invalid("a queue is named twice".into());
         }
     }
-    check_valid(
+    reject_if_invalid(
         name,
         tags.fault()
             .or_else(|| resources.validation_error())
@@ -568,7 +570,7 @@ impl UpdateBody {
             .truncated_to(KEEP_OUTPUT_BYTES_MAX);
         let usage = Usage { cpu_ms, peak_memory_bytes, output_bytes };
         let report = AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage };
-        check_valid(name, report.fault()).map(|()| report)
+        reject_if_invalid(name, report.fault()).map(|()| report)
     }
 }
 
@@ -662,7 +664,7 @@ struct KeysBody {
 fn read_change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let KeysBody { change } = named::decode(name, body)?;
     if let KeyChange::Add(new) = &change {
-        check_valid(name, new.fault())?;
+        reject_if_invalid(name, new.fault())?;
     }
     Ok(Request::ChangeKeys(change))
 }
@@ -674,7 +676,7 @@ pub(super) struct HoldBody {
 
 fn read_add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
-    check_valid(name, cron.fault())?;
+    reject_if_invalid(name, cron.fault())?;
     Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?))
 }
 

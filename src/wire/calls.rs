@@ -66,7 +66,7 @@ pub(super) const fn row(
 }
 
 impl Call {
-    pub(super) const fn since(self, level: Level) -> Self {
+    pub(super) const fn with_min_feature_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
 

@@ -95,12 +95,15 @@ pub(crate) fn check_count(
 }
 
 /// Rejects a request that failed validation.
-pub(super) fn check_valid(name: &'static str, fault: Option<String>) -> Result<(), WireError> {
+pub(super) fn reject_if_invalid(
+    name: &'static str,
+    fault: Option<String>,
+) -> Result<(), WireError> {
     fault.map_or(Ok(()), |reason| Err(WireError::Invalid { name, reason }))
 }
 
 /// Returns the name of a frame's kind, or an error if the kind is not of the `wanted` family.
-pub(super) fn kind_name(
+pub(super) fn checked_kind_name(
     frame: &Frame,
     is_wanted: fn(u8) -> bool,
     wanted: &'static str,

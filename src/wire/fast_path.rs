@@ -121,7 +121,7 @@ pub(super) fn write_batch<'a>(jobs: impl ExactSizeIterator<Item = &'a NewJob>, o
     jobs.for_each(|job| write_job(job, out));
 }
 
-pub(super) fn write_submitted(answer: &Submitted, out: &mut BytesMut) {
+pub(super) fn write_submit_response(answer: &Submitted, out: &mut BytesMut) {
     let Submitted { id, created, index } = answer;
     put::map(out, 2 + usize::from(index.is_some()));
     out.extend_from_slice(ID);
@@ -141,12 +141,12 @@ pub(super) fn encode_submitted_batch(results: &[Result<Submitted, Refusal>]) -> 
     put::array(&mut out, results.len());
     for result in results {
         out.extend_from_slice(OK);
-        write_submitted(result.as_ref().ok()?, &mut out);
+        write_submit_response(result.as_ref().ok()?, &mut out);
     }
     Some(out.freeze())
 }
 
-/// Decodes the output of [`write_submitted`]. Returns `None` for any other form.
+/// Decodes the output of [`write_submit_response`]. Returns `None` for any other form.
 pub(super) fn decode_submitted(body: &[u8]) -> Option<Submitted> {
     decode_leading_submitted(body)
         .filter(|(_, rest)| rest.is_empty())
@@ -252,7 +252,7 @@ mod tests {
             let jobs = [job(payload), grouped_job(1, "a"), grouped_job(1, "a"), job(payload)];
             let body = corrupt(&named::encode(&JobsOut { jobs: &jobs, atomic: false }), changes, cut);
             if let Some(read) = decode_submit_batch(&body) {
-                prop_assert_eq!(batch_decoding::read_any("SUBMIT_BATCH", &body).unwrap(), (read, false));
+                prop_assert_eq!(batch_decoding::decode_batch_slow_path("SUBMIT_BATCH", &body).unwrap(), (read, false));
             }
         }
 
@@ -288,7 +288,7 @@ mod tests {
             for created in [true, false] {
                 let answer = Submitted { id: JobId([9; 16]), created, index };
                 let mut out = BytesMut::new();
-                write_submitted(&answer, &mut out);
+                write_submit_response(&answer, &mut out);
                 assert_eq!(out, named::encode(&answer));
                 assert_eq!(decode_submitted(&out), index.map(|_| answer));
             }

@@ -25,7 +25,7 @@ pub(crate) fn encode(
     let head = Frame::new(request.kind(), corr, Bytes::new());
     let (body, key) =
         (request.to_frame(corr).body, named::encode(&Forward { forward: Some(true) }));
-    codec.encode_with(&head, out, |out| reads::add_pair(&body, &key, out))
+    codec.encode_with(&head, out, |out| reads::merge_encoded_maps(&body, &key, out))
 }
 
 /// Returns whether a request body has `forward: true`. A malformed body or value counts as `false`.

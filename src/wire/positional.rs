@@ -153,7 +153,7 @@ pub(crate) fn read_meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackErr
         voters.push(voter);
     }
     let (level, is_held) =
-        if fields >= 5 { level_and_hold(reader)? } else { (Level::FIRST, false) };
+        if fields >= 5 { read_level_and_hold_flag(reader)? } else { (Level::FIRST, false) };
     let mut configuration =
         Configuration { cluster, voters, level, is_held, ..Configuration::default() };
     if fields == 6 {
@@ -199,7 +199,7 @@ fn read_dir_id(reader: &mut Reader<'_>) -> Result<Option<DirId>, PackError> {
     Ok(if reader.nil()? { None } else { Some(DirId(read_bytes16(reader)?)) })
 }
 
-fn level_and_hold(reader: &mut Reader<'_>) -> Result<(Level, bool), PackError> {
+fn read_level_and_hold_flag(reader: &mut Reader<'_>) -> Result<(Level, bool), PackError> {
     expect_array(reader, 2)?;
     let level = u32::try_from(reader.unsigned()?).ok().map(Level).filter(|level| !level.is_first());
     let level = level.ok_or_else(|| PackError::Mismatch("the level is invalid".into()))?;

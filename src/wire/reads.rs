@@ -46,18 +46,18 @@ struct Where {
 /// Appends the body of `read` with `consistency` added.
 pub(in crate::wire) fn append(consistency: Consistency, read: &Request, out: &mut BytesMut) {
     let body = read.to_frame(0).body;
-    add_pair(&body, &named::encode(&How { consistency: Some(consistency) }), out);
+    merge_encoded_maps(&body, &named::encode(&How { consistency: Some(consistency) }), out);
 }
 
 /// Returns a response body with `index` added.
-pub(in crate::wire) fn put_index(index: Index, body: &[u8]) -> Bytes {
+pub(in crate::wire) fn body_with_index_field(index: Index, body: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(body.len() + 16);
-    add_pair(body, &named::encode(&Where { index: Some(index) }), &mut out);
+    merge_encoded_maps(body, &named::encode(&Where { index: Some(index) }), &mut out);
     out.freeze()
 }
 
 /// Wraps `read` in `ReadAt` if its body has `consistency`.
-pub(in crate::wire) fn with_consistency(
+pub(in crate::wire) fn wrap_if_has_consistency(
     name: &'static str,
     body: &[u8],
     read: Request,
@@ -70,7 +70,7 @@ pub(in crate::wire) fn with_consistency(
 }
 
 /// Wraps `reply` in `ReadAt` if its body has `index`.
-pub(in crate::wire) fn with_index(
+pub(in crate::wire) fn wrap_if_has_index(
     name: &'static str,
     body: &[u8],
     reply: Reply,
@@ -105,7 +105,7 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
 
 /// Merges the maps `body` and `more` into one map, in that order. An empty body is treated as an
 /// empty map.
-pub(in crate::wire) fn add_pair(body: &[u8], more: &[u8], out: &mut BytesMut) {
+pub(in crate::wire) fn merge_encoded_maps(body: &[u8], more: &[u8], out: &mut BytesMut) {
     let (count, pairs) = map_entries(body);
     let (added, last) = map_entries(more);
     put::map(out, count + added);
@@ -148,18 +148,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn index_is_added_to_maps_of_any_size() {
+    fn log_index_field_is_added_to_a_response_map_of_any_size() {
         for count in [0, 1, 14, 15, 16, 40_u8] {
             let mut body = BytesMut::new();
             put::map(&mut body, usize::from(count));
             for at in 0..count {
                 body.put_slice(&[0xa1, b'!' + at, at]);
             }
-            let whole = put_index(Index(7), &body);
+            let whole = body_with_index_field(Index(7), &body);
             let Where { index } = named::decode("JOB", &whole).unwrap();
             assert_eq!((index, map_entries(&whole).0), (Some(Index(7)), usize::from(count) + 1));
         }
-        let Where { index } = named::decode("JOB", &put_index(Index(1 << 40), b"")).unwrap();
+        let Where { index } =
+            named::decode("JOB", &body_with_index_field(Index(1 << 40), b"")).unwrap();
         assert_eq!(index, Some(Index(1 << 40)));
     }
 }

@@ -17,7 +17,9 @@ use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
-use crate::wire::error::{WireError, check_count, check_header, kind_name, unexpected_kind};
+use crate::wire::error::{
+    WireError, check_count, check_header, checked_kind_name, unexpected_kind,
+};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError};
 use crate::wire::health::Health;
 use crate::wire::lease_replies::{AckBody, LeasesBody, RegisteredBody};
@@ -247,42 +249,42 @@ impl Reply {
         if let Self::Submitted(submitted) = self {
             let head = Frame::new(self.kind(), corr, Bytes::new());
             return codec
-                .encode_with(&head, out, |body| fast_path::write_submitted(submitted, body));
+                .encode_with(&head, out, |body| fast_path::write_submit_response(submitted, body));
         }
         codec.encode(self.to_frame(corr), out)
     }
 
     /// Like [`Reply::to_frame`], as a node sends it: `RESERVED` also has the key `marks_limits`.
     #[cfg(feature = "server")]
-    pub(crate) fn to_node_frame(&self, corr: u32) -> Frame {
+    pub(crate) fn to_frame_with_limits_marker(&self, corr: u32) -> Frame {
         let Self::Reserved(jobs) = self else { return self.to_frame(corr) };
         if !self.fits() {
-            return self.clone().fitting().to_node_frame(corr);
+            return self.clone().fitting().to_frame_with_limits_marker(corr);
         }
         Frame::new(kind::RESERVED, corr, named::encode(&ReservedOut { jobs, marks_limits: true }))
     }
 
-    /// Like [`Reply::encode`], for the frame of [`Reply::to_node_frame`].
+    /// Like [`Reply::encode`], for the frame of [`Reply::to_frame_with_limits_marker`].
     #[cfg(feature = "server")]
-    pub(crate) fn encode_as_node(
+    pub(crate) fn encode_with_limits_marker(
         &self,
         corr: u32,
         codec: &mut FrameCodec,
         out: &mut BytesMut,
     ) -> Result<(), FrameError> {
         if matches!(self, Self::Reserved(_)) {
-            return codec.encode(self.to_node_frame(corr), out);
+            return codec.encode(self.to_frame_with_limits_marker(corr), out);
         }
         self.encode(corr, codec, out)
     }
 
     /// Like [`Reply::decode`], but assumes that every assignment from an older node has an
     /// interruption limit, because such a node does not mark the jobs that have one.
-    pub(crate) fn decode_from_node(frame: &Frame) -> Result<Self, WireError> {
+    pub(crate) fn decode_with_limits_fallback(frame: &Frame) -> Result<Self, WireError> {
         if frame.kind != kind::RESERVED {
             return Self::decode(frame);
         }
-        let name = kind_name(frame, kind::is_reply, "a reply")?;
+        let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let Assignments { jobs, marks_limits } = named::decode(name, &frame.body)?;
         if marks_limits {
@@ -293,11 +295,11 @@ impl Reply {
 
     /// Decodes a response with all of its keys.
     pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_reply, "a reply")?;
+        let name = checked_kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let reply = Self::read(name, frame)?;
         match reads::tells_index(frame.kind) {
-            true => reads::with_index(name, &frame.body, reply),
+            true => reads::wrap_if_has_index(name, &frame.body, reply),
             false => Ok(reply),
         }
     }
@@ -423,7 +425,7 @@ impl Reply {
             }
             Self::Submitted(submitted) => {
                 let mut body = BytesMut::new();
-                fast_path::write_submitted(submitted, &mut body);
+                fast_path::write_submit_response(submitted, &mut body);
                 body.freeze()
             }
             Self::SubmittedBatch(results) => fast_path::encode_submitted_batch(results)
@@ -499,7 +501,7 @@ impl Reply {
                 named::encode(&FrameBody { kind: *kind, body: body.clone() })
             }
             Self::Inputs(page) => named::encode(&**page),
-            Self::ReadAt { index, reply } => reads::put_index(*index, &reply.body()),
+            Self::ReadAt { index, reply } => reads::body_with_index_field(*index, &reply.body()),
         }
     }
 
@@ -565,7 +567,7 @@ fn encode_record(record: &JobRecord) -> Bytes {
         stale_inputs: *stale_inputs,
     };
     let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
-    reads::add_pair(&named::encode(job), &named::encode(&added), &mut body);
+    reads::merge_encoded_maps(&named::encode(job), &named::encode(&added), &mut body);
     body.freeze()
 }
 
@@ -665,21 +667,21 @@ pub(crate) fn did_not_fit_error() -> Refusal {
 }
 
 /// Returns the bytes that the jobs may take in a response to a wait for `count` jobs.
-fn wait_bytes_max(count: usize) -> usize {
+fn wait_response_bytes_max(count: usize) -> usize {
     // An error can have a full-length message and an address.
     LIST_BYTES_MAX.saturating_sub(count * 2 * ITEM_OVERHEAD_BYTES)
 }
 
 /// Returns by how many bytes these results of a wait can grow and still fit in one response.
 #[cfg(feature = "server")]
-pub(crate) fn wait_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
+pub(crate) fn wait_response_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
     let used: usize = results.iter().flatten().map(job_bytes_max).sum();
-    wait_bytes_max(results.len()).saturating_sub(used)
+    wait_response_bytes_max(results.len()).saturating_sub(used)
 }
 
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
 fn fit_wait_results(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
-    let mut left = wait_bytes_max(results.len());
+    let mut left = wait_response_bytes_max(results.len());
     let fitted = results.iter().map(|result| {
         let job = without_body(result.as_ref().map_err(Clone::clone)?);
         left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit_error)?;

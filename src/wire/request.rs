@@ -32,7 +32,7 @@ use crate::wire::calls::{
 };
 use crate::wire::consistency::Consistency;
 use crate::wire::crons::CronFilter;
-use crate::wire::error::{WireError, check_count, check_valid, unexpected_kind};
+use crate::wire::error::{WireError, check_count, reject_if_invalid, unexpected_kind};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
@@ -118,7 +118,7 @@ macro_rules! requests {
         }
 
         impl Request {
-            pub(super) fn write_derived(&self, out: &mut BytesMut) {
+            pub(super) fn write_macro_derived_body(&self, out: &mut BytesMut) {
                 match self {
                     $(Self::$name { $($field),+ } => {
                         named::append(&derived::$name { $($field: Clone::clone($field)),+ }, out);
@@ -127,7 +127,7 @@ macro_rules! requests {
                 }
             }
 
-            pub(super) fn read_derived(
+            pub(super) fn read_macro_derived_body(
                 name: &'static str,
                 frame: &Frame,
             ) -> Result<Self, WireError> {
@@ -300,7 +300,7 @@ requests! {
             #[serde(default)]
             from: Index,
             /// Capped at 1000.
-            #[serde(default = "list_log_limit")]
+            #[serde(default = "default_list_log_limit")]
             limit: u32,
         } = LIST_LOG,
         /// Asks the leader to transfer leadership: `Reply::Transferred`. Leader only.
@@ -496,7 +496,7 @@ requests! {
     }
 }
 
-fn list_log_limit() -> u32 {
+fn default_list_log_limit() -> u32 {
     LIST_LOG_MAX
 }
 
@@ -513,8 +513,9 @@ impl Request {
 
     /// Builds the request that checks a job's needs, unless the job needs only one slot.
     #[cfg(feature = "server")]
-    pub(crate) fn for_needs_check(job: &NewJob) -> Option<Self> {
-        let options = job.options.as_ref().filter(|options| !options.size().is_plain())?;
+    pub(crate) fn resource_check_for_job(job: &NewJob) -> Option<Self> {
+        let options =
+            job.options.as_ref().filter(|options| !options.size().is_one_slot_without_needs())?;
         let (queue, tags, size) = (job.queue.clone(), options.tags.clone(), options.size());
         let command = matches!(job.body, Body::Command(_));
         Some(Self::CheckNeeds { queue, command, tags, slots: Some(size.slots()), need: size.needs })
@@ -554,48 +555,48 @@ impl Request {
             Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
             Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry") },
-            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").since(Level::ORDERING) },
-            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").since(Level::RESILIENCE) },
+            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "retry").with_min_feature_level(Level::ORDERING) },
+            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "restart").with_min_feature_level(Level::RESILIENCE) },
             // Repeating the request could skip the job's next backoff too.
-            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").since(Level::GROUPS) },
+            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
-            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").since(Level::PLACEMENT) },
+            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
-            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").since(Level::RESILIENCE) },
-            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").since(Level::RESILIENCE) },
-            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").since(Level::RESILIENCE) },
+            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
+            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").with_min_feature_level(Level::RESILIENCE) },
+            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").with_min_feature_level(Level::RESILIENCE) },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
-            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").since(Level::GROUPS) },
+            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::GROUPS) },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
-            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").since(Level::RESILIENCE) },
+            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").with_min_feature_level(Level::RESILIENCE) },
             Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, IS_WRITE | RECORDS_CALLER, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change cron") },
-            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").since(Level::ORDERING) },
+            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the limits").with_min_feature_level(Level::ORDERING) },
             // Reads.
-            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
-            Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").since(Level::RESILIENCE) },
+            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").with_min_feature_level(Level::ORDERING) },
+            Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
-            Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").since(Level::RESILIENCE) },
-            Self::GetUsage { .. } => const { &row((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").since(Level::RESILIENCE) },
-            Self::ListResources { .. } => const { &row((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").since(Level::RESILIENCE) },
-            Self::CheckNeeds { .. } => const { &row((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").since(Level::RESILIENCE) },
-            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").since(Level::RESILIENCE) },
+            Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetUsage { .. } => const { &row((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ListResources { .. } => const { &row((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").with_min_feature_level(Level::RESILIENCE) },
+            Self::CheckNeeds { .. } => const { &row((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, STARTS_WORK, "read the full output of").with_min_feature_level(Level::RESILIENCE) },
             Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
-            Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").since(Level::GROUPS) },
+            Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").with_min_feature_level(Level::GROUPS) },
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
             Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
             Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
-            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").since(Level::RESULTS) },
-            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").since(Level::RESULTS) },
-            Self::ReadCheckpoints { fence: None, .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").since(Level::RESILIENCE) },
-            Self::ReadCheckpoints { fence: Some(_), .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").since(Level::RESILIENCE) },
-            Self::GetWorkflow { .. } => const { &row((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").since(Level::RESILIENCE) },
+            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").with_min_feature_level(Level::RESULTS) },
+            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").with_min_feature_level(Level::RESULTS) },
+            Self::ReadCheckpoints { fence: None, .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadCheckpoints { fence: Some(_), .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").with_min_feature_level(Level::RESILIENCE) },
+            Self::GetWorkflow { .. } => const { &row((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").with_min_feature_level(Level::RESILIENCE) },
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
@@ -604,18 +605,18 @@ impl Request {
             Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
             Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
             Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
-            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").since(Level::GROUPS) },
-            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").since(Level::GROUPS) },
-            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").since(Level::RESILIENCE) },
+            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
+            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
+            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
-            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").since(Level::ORDERING) },
+            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
-            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").since(Level::RESILIENCE) },
-            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").since(Level::RESILIENCE) },
-            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").since(Level::RESILIENCE) },
+            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, STARTS_WORK, "serve live output").with_min_feature_level(Level::RESILIENCE) },
+            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, STARTS_WORK, "read with the token of").with_min_feature_level(Level::RESILIENCE) },
+            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").with_min_feature_level(Level::RESILIENCE) },
             // Tokens.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
-            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
+            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").with_min_feature_level(Level::KEYS) },
             // Nodes.
             Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
             Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
@@ -624,9 +625,9 @@ impl Request {
             Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
             Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT, "transfer leadership") },
-            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").since(Level::MEMBERS) },
-            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").since(Level::INTERRUPTIONS) },
-            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").since(Level::INTERRUPTIONS) },
+            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "change the members").with_min_feature_level(Level::MEMBERS) },
+            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "hold the cluster's level").with_min_feature_level(Level::INTERRUPTIONS) },
+            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "let the cluster's level rise").with_min_feature_level(Level::INTERRUPTIONS) },
         }
     }
 
@@ -644,7 +645,7 @@ impl Request {
             }
             Self::UpdateJobs { ids, options, .. } => {
                 check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
-                check_valid(name, options.validation_error())?;
+                reject_if_invalid(name, options.validation_error())?;
             }
             Self::WaitJobs { ids, wait_ms } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -668,21 +669,24 @@ impl Request {
             }
             Self::ReadAsAttempt { wait_ms, .. } => *wait_ms = WAIT_MS_MAX.min(*wait_ms),
             Self::CheckNeeds { tags, need, .. } => {
-                check_valid(name, tags.fault().or(need.validation_error()))?
+                reject_if_invalid(name, tags.fault().or(need.validation_error()))?
             }
             Self::CheckOutputFiles { attempts, .. } => {
                 check_count(name, "attempts", attempts.len(), CHECKED_MAX)?;
             }
             Self::ReadCheckpoints { name: wanted, .. } => {
-                check_valid(name, wanted.as_deref().and_then(name_error))?;
+                reject_if_invalid(name, wanted.as_deref().and_then(name_error))?;
             }
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
-            Self::ChangeQueue { change, .. } => check_valid(name, change.fault())?,
-            Self::ChangeGroupRules { change, .. } => check_valid(name, change.fault())?,
+            Self::ChangeQueue { change, .. } => reject_if_invalid(name, change.fault())?,
+            Self::ChangeGroupRules { change, .. } => reject_if_invalid(name, change.fault())?,
             Self::PreviewPurge { limits, queue, retain, .. } => {
                 let is_half = queue.is_some() != retain.is_some();
-                check_valid(name, is_half.then(|| "`queue` and `retain` need each other".into()))?;
-                check_valid(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
+                reject_if_invalid(
+                    name,
+                    is_half.then(|| "`queue` and `retain` need each other".into()),
+                )?;
+                reject_if_invalid(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
             }
             // The types of their fields limit these requests.
             Self::WhyJob { .. }
@@ -807,7 +811,7 @@ impl Request {
     /// Returns the attempt, if this is a write that a command may make with its job token.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows no other write")]
-    pub(crate) fn written_attempt(&self) -> Option<(JobId, Fence)> {
+    pub(crate) fn job_token_write_target(&self) -> Option<(JobId, Fence)> {
         match self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),

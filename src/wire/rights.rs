@@ -45,11 +45,11 @@ pub(in crate::wire) fn append(by: &By, request: &Request, out: &mut BytesMut) {
         token: by.token.filter(|id| id.is_token()),
         credential: by.token.filter(|id| !id.is_token()),
     };
-    reads::add_pair(&body, &named::encode(&OnBehalf { by: Some(by) }), out);
+    reads::merge_encoded_maps(&body, &named::encode(&OnBehalf { by: Some(by) }), out);
 }
 
 /// Wraps `request` in `By` if its body has that key.
-pub(in crate::wire) fn with_by(
+pub(in crate::wire) fn wrap_if_has_caller_field(
     name: &'static str,
     body: &[u8],
     request: Request,
@@ -80,11 +80,12 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
     check_role(pass, request.call().needs)?;
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no queue")]
     match request.plain() {
-        Request::SubmitJob(job) => check_job(pass, job),
+        Request::SubmitJob(job) => authorize_job_submission(pass, job),
         Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
             let mut each = jobs.iter().zip(0_u32..);
             each.try_for_each(|(job, at)| {
-                check_job(pass, job).map_err(|refusal| Refusal { item: Some(at), ..refusal })
+                authorize_job_submission(pass, job)
+                    .map_err(|refusal| Refusal { item: Some(at), ..refusal })
             })
         }
         Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => match &new.serves {
@@ -98,7 +99,11 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
             let Filter { batch, status, after, limit, newest, previews, .. } = **filter;
             let members =
                 Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
-            check_list(pass, filter.queue.as_ref(), batch.is_some() && **filter == members)
+            authorize_job_listing(
+                pass,
+                filter.queue.as_ref(),
+                batch.is_some() && **filter == members,
+            )
         }
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
@@ -130,7 +135,7 @@ pub(crate) fn check_role(pass: &Pass, needed: Right) -> Result<(), Refusal> {
 /// Checks that `pass` may list jobs. A plain list of a batch's members needs no queue, and the jobs
 /// of other queues are removed from its response. A search does need a queue, because its cursor
 /// would reveal whether a removed job matched.
-pub(crate) fn check_list(
+pub(crate) fn authorize_job_listing(
     pass: &Pass,
     queue: Option<&QueueName>,
     is_member_list: bool,
@@ -143,7 +148,7 @@ pub(crate) fn check_list(
     }
 }
 
-fn check_job(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
+fn authorize_job_submission(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
     if matches!(job.body, Body::Command(_)) && !pass.commands {
         return Err(permission_denied(commands_denied_message(pass)));
     }
@@ -175,7 +180,7 @@ pub fn check_queue(pass: &Pass, queue: Option<&QueueName>) -> Result<(), Refusal
 /// write against the caller's credential, not the forwarding node's.
 #[must_use]
 pub fn signed(pass: &Pass, request: Request) -> Request {
-    let request = with_caller(pass, request);
+    let request = attach_caller_if_needed(pass, request);
     let is_named = matches!(request, Request::By { .. });
     if !is_named && request.is_change() && pass.token.is_some() {
         return on_behalf_of(pass, request);
@@ -186,7 +191,7 @@ pub fn signed(pass: &Pass, request: Request) -> Request {
 /// Adds the caller's identity where it is needed. Some log entries record the identity, and
 /// requests about a worker's own jobs need it too. Only an admin may send a request on behalf of
 /// another caller.
-pub(crate) fn with_caller(pass: &Pass, request: Request) -> Request {
+pub(crate) fn attach_caller_if_needed(pass: &Pass, request: Request) -> Request {
     if matches!(request, Request::By { .. }) && pass.role == Role::Admin {
         return request;
     }

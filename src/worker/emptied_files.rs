@@ -11,7 +11,7 @@ use crate::phrases::FILE_EMPTIED;
 pub(super) const RESUMES: &str = "RAFTQ_RESUMES";
 
 /// Returns the line for a file that had content.
-pub(super) fn notice(stream: Stream, path: &str) -> String {
+pub(super) fn file_truncated_notice(stream: Stream, path: &str) -> String {
     let (name, path) = (stream.as_str(), path.escape_debug());
     let append = if stream == Stream::Stdout { ">>" } else { "2>>" };
     format!(
@@ -24,11 +24,11 @@ pub(super) fn notice(stream: Stream, path: &str) -> String {
 pub(crate) fn notices_in(log: &[u8]) -> impl Iterator<Item = &str> {
     let lines = log.split(|byte| *byte == b'\n');
     lines
-        .take_while(|it| FILE_EMPTIED.after_bytes(it).is_some())
+        .take_while(|it| FILE_EMPTIED.strip_from_log_start(it).is_some())
         .filter_map(|it| str::from_utf8(it).ok())
 }
 
 /// Returns whether a log starts with the notice for stdout.
-pub(crate) fn is_stdout_emptied(log: &[u8]) -> bool {
-    FILE_EMPTIED.after_bytes(log).is_some_and(|rest| rest.starts_with(b"stdout "))
+pub(crate) fn has_stdout_emptied_notice(log: &[u8]) -> bool {
+    FILE_EMPTIED.strip_from_log_start(log).is_some_and(|rest| rest.starts_with(b"stdout "))
 }

@@ -111,7 +111,7 @@ impl EquipmentArgs {
                 Some(_) | None => flags.push(flag.clone()),
             }
         }
-        resources::parse_declared(&flags)
+        resources::parse_resource_flags(&flags)
     }
 
     /// Returns an error message if the options are invalid for a worker with this many slots.
@@ -119,7 +119,7 @@ impl EquipmentArgs {
         if slots == 0 && !self.resources.is_empty() {
             return Some("--resource needs slots: remove it, or raise --slots".into());
         }
-        let missing = self.in_output_dir(|dir| {
+        let missing = self.run_on_output_dir_with_timeout(|dir| {
             (!dir.is_dir()).then(|| format!("--output-dir {}: no such directory", dir.display()))
         });
         // The options are valid or not, whatever this host has.
@@ -129,13 +129,13 @@ impl EquipmentArgs {
 
     /// Runs `work` on `--output-dir`. Returns `None` if that option is not set, or if the directory
     /// does not respond.
-    fn in_output_dir<T: Send + 'static>(
+    fn run_on_output_dir_with_timeout<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> T + Clone + Send + 'static,
     ) -> Option<T> {
         let dir = self.output_dir.as_ref()?;
         let owned = dir.clone();
-        hung_paths::optional("--output-dir", dir, move || work(&owned))
+        hung_paths::run_with_path_timeout("--output-dir", dir, move || work(&owned))
     }
 
     pub(crate) fn has_resources(&self) -> bool {
@@ -145,7 +145,8 @@ impl EquipmentArgs {
     /// Returns whether the output files are on the disk of this directory.
     pub(crate) fn shares_disk_with(&self, data: &Path) -> bool {
         let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
-        self.output_dir.is_none() || self.in_output_dir(device) == Some(device(data))
+        self.output_dir.is_none()
+            || self.run_on_output_dir_with_timeout(device) == Some(device(data))
     }
 
     /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
@@ -176,7 +177,7 @@ impl EquipmentArgs {
             // Until the directory responds, a write to it would block its command.
             files.suspend();
             let suspended = files.clone();
-            let created = self.in_output_dir(move |_parent| {
+            let created = self.run_on_output_dir_with_timeout(move |_parent| {
                 let created = dir.create();
                 suspended.resume();
                 created
@@ -221,13 +222,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_declares_less_memory_than_the_limit() {
+    fn auto_memory_resource_leaves_headroom_below_the_limit() {
         let offered = [100 << 20, 512 << 20, 10 << 30].map(offered_memory);
         assert_eq!(offered, ["50MiB", "384MiB", "9216MiB"]);
     }
 
     #[test]
-    fn auto_is_checked_like_any_declaration() {
+    fn auto_resource_is_validated_like_an_explicit_one() {
         let fault = |flags: &[&str]| {
             let resources = flags.iter().map(ToString::to_string).collect();
             EquipmentArgs { resources, ..EquipmentArgs::default() }

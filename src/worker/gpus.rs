@@ -67,12 +67,12 @@ fn parse_device_list(list: &str) -> Vec<String> {
 
 /// Logs a warning for each declaration that is accepted, but would not work as its author expects.
 pub(super) fn warn_about_mistakes(resources: &Resources) {
-    for slip in likely_mistakes(resources, inherited_devices().as_deref()) {
+    for slip in misconfiguration_warnings(resources, inherited_devices().as_deref()) {
         log::warn!("--resource {slip}");
     }
 }
 
-fn likely_mistakes(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
+fn misconfiguration_warnings(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
     let misspelt = MISSPELLINGS.into_iter().filter(|(name, _)| resources.get(name).is_some());
     let misspelt = misspelt.map(|(name, right)| {
         let effect = if right == GPU { CUDA } else { "memory limit" };
@@ -80,10 +80,12 @@ fn likely_mistakes(resources: &Resources, inherited: Option<&[String]>) -> Vec<S
             "{name} is only counted, so jobs get no {effect}: name it {right}, as in {right}=auto"
         )
     });
-    misspelt.chain(resources.get(GPU).and_then(|gpus| gpu_mistake(gpus, inherited))).collect()
+    misspelt
+        .chain(resources.get(GPU).and_then(|gpus| gpu_declaration_warning(gpus, inherited)))
+        .collect()
 }
 
-fn gpu_mistake(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
+fn gpu_declaration_warning(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
     let devices = gpus.devices();
     if devices.is_empty() {
         let right =
@@ -97,7 +99,7 @@ fn gpu_mistake(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> 
         return Some(format!(
             "gpu={gpus} is not valid in {CUDA}, which takes indexes or UUIDs, so jobs will find no \
              GPU: write {}",
-            format_devices(&guess_intended(devices).unwrap_or_default())
+            format_devices(&guess_intended_gpu_indexes(devices).unwrap_or_default())
         ));
     }
     let allowed = inherited?;
@@ -112,7 +114,7 @@ fn gpu_mistake(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> 
 }
 
 /// Guesses the indexes from PyTorch's `cuda:0`, from `gpu0`, or from Slurm's `MODEL:COUNT`.
-fn guess_intended(devices: &[String]) -> Option<Vec<String>> {
+fn guess_intended_gpu_indexes(devices: &[String]) -> Option<Vec<String>> {
     let index = |device: &String| {
         let prefixes = ["cuda:", "gpu:", "gpu", "/dev/nvidia", "nvidia", ""];
         let rest = prefixes.into_iter().find_map(|it| device.strip_prefix(it))?;
@@ -139,10 +141,11 @@ fn format_devices(devices: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::resources::parse_declared;
+    use crate::format::resources::parse_resource_flags;
 
     fn mistake_for(flag: &str, inherited: Option<&[String]>) -> String {
-        likely_mistakes(&parse_declared(&[flag.into()]).unwrap(), inherited).concat()
+        misconfiguration_warnings(&parse_resource_flags(&[flag.into()]).unwrap(), inherited)
+            .concat()
     }
 
     #[test]

@@ -95,11 +95,11 @@ impl Link {
         notes: Option<&Path>,
         deliver: impl Fn(FromGuard) + Send + 'static,
     ) -> io::Result<Self> {
-        Self::open_measured(program, arguments, slots, adopts, notes, deliver, drop)
+        Self::open_with_usage_callback(program, arguments, slots, adopts, notes, deliver, drop)
     }
 
     /// Like [`Link::open`]. Once the guard has settings, `measured` receives its measurements.
-    pub(super) fn open_measured(
+    pub(super) fn open_with_usage_callback(
         program: &Path,
         arguments: &[String],
         slots: usize,
@@ -126,7 +126,7 @@ impl Link {
             .envs(search_path(program).map(|path| ("PATH", path)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let mut child = huge_pages::with_original_setting(|| command.spawn())?;
+        let mut child = huge_pages::with_original_thp_setting(|| command.spawn())?;
         let pid = Pid::from_child(&child);
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(io::Error::other("the guard was started without its pipes"));
@@ -202,7 +202,7 @@ impl Link {
 
     /// Returns a blocking function that kills commands without the guard's help. Each command has
     /// its pid, if that is known. The function returns the commands' fences.
-    pub(super) fn killer(
+    pub(super) fn direct_kill_closure(
         &self,
         commands: Vec<(Fence, Option<u32>)>,
     ) -> impl FnOnce() -> Vec<Fence> + use<> {

@@ -174,7 +174,7 @@ impl Start {
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
         let mut variables = job_variables::for_job(&details.meta, details.cron.as_deref());
-        variables.extend(job_variables::for_grant(details.slots, &details.resources));
+        variables.extend(job_variables::for_granted_resources(details.slots, &details.resources));
         let credentials = job_variables::CREDENTIALS.map(|name| setup.env.remove_entry(name));
         variables.extend(credentials.into_iter().flatten());
         if details.has_checkpoints && (setup.stdout_path.is_some() || setup.stderr_path.is_some()) {

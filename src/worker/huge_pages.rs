@@ -21,7 +21,7 @@ pub fn turn_off() {
 }
 
 /// Restores the original setting while `start` runs, so that a child process inherits that setting.
-pub(super) fn with_original_setting<T>(start: impl FnOnce() -> T) -> T {
+pub(super) fn with_original_thp_setting<T>(start: impl FnOnce() -> T) -> T {
     if !IS_OFF.load(Ordering::Relaxed) {
         return start();
     }
@@ -60,10 +60,13 @@ mod tests {
         turn_off();
         assert!(transparent_huge_pages_are_disabled().unwrap());
         assert!(setting_in_child(Command::output).ends_with("0\n"));
-        assert_eq!(setting_in_child(|command| with_original_setting(|| command.output())), before);
+        assert_eq!(
+            setting_in_child(|command| with_original_thp_setting(|| command.output())),
+            before
+        );
         let after_another_start = |command: &mut Command| {
-            with_original_setting(|| {
-                with_original_setting(|| ());
+            with_original_thp_setting(|| {
+                with_original_thp_setting(|| ());
                 command.output()
             })
         };

@@ -24,7 +24,7 @@ static TIMED_OUT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// Runs `work`, which uses `path`. Returns `None` if the path does not respond in time, in which
 /// case the work continues in the background. `name` is the path's option or purpose.
-pub(crate) fn optional<T: Send + 'static>(
+pub(crate) fn run_with_path_timeout<T: Send + 'static>(
     name: &str,
     path: &Path,
     work: impl FnOnce() -> T + Clone + Send + 'static,
@@ -52,7 +52,7 @@ pub(crate) fn optional<T: Send + 'static>(
 }
 
 /// Runs `work`, which uses `path`, and logs the path while that takes long.
-pub(crate) fn required<T>(name: &str, path: &Path, work: impl FnOnce() -> T) -> T {
+pub(crate) fn run_and_warn_if_slow<T>(name: &str, path: &Path, work: impl FnOnce() -> T) -> T {
     let (running, finished) = sync_channel::<()>(0);
     let report = move || {
         let mut pause = REPORT_DELAY;
@@ -75,9 +75,10 @@ pub(crate) fn required<T>(name: &str, path: &Path, work: impl FnOnce() -> T) -> 
 
 /// Waits until the file system of a required path responds, even with an error. Call this before
 /// the stop signals have handlers, so that they end the wait.
-pub(crate) fn await_response(name: &str, path: &Path) {
+pub(crate) fn wait_for_file_system(name: &str, path: &Path) {
     // A network file system may serve a file's attributes from its cache, but not its free space.
-    let _is_usable = required(name, path, || path.exists() && rustix::fs::statvfs(path).is_ok());
+    let _is_usable =
+        run_and_warn_if_slow(name, path, || path.exists() && rustix::fs::statvfs(path).is_ok());
 }
 
 /// Uses stderr if there is no log, as while the command line is read.
@@ -99,7 +100,7 @@ mod tests {
         let barrier = Arc::new(Barrier::new(2));
         let other_side = Arc::clone(&barrier);
         let work = move || other_side.wait().is_leader();
-        assert_eq!(optional("--dir", Path::new("hung"), work), None);
+        assert_eq!(run_with_path_timeout("--dir", Path::new("hung"), work), None);
         barrier.wait();
     }
 }

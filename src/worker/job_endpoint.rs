@@ -199,7 +199,7 @@ impl Server {
         #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
         let reply = match &request {
             Request::Ping => Reply::Pong,
-            _ if request.written_attempt() == Some(own) => self.call(request).await?,
+            _ if request.job_token_write_target() == Some(own) => self.call(request).await?,
             Request::ReadCheckpoints { id, name, .. } if *id == own.0 => {
                 let (fence, name) = (Some(own.1), name.clone());
                 self.call(Request::ReadCheckpoints { id: *id, fence, name }).await?

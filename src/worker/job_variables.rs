@@ -46,7 +46,10 @@ pub(super) fn for_job(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<St
 }
 
 /// Returns the variables for what an attempt has received.
-pub(super) fn for_grant(slots: Option<u32>, resources: &Resources) -> Vec<(String, String)> {
+pub(super) fn for_granted_resources(
+    slots: Option<u32>,
+    resources: &Resources,
+) -> Vec<(String, String)> {
     let variable = |name: &str| format!("{RESOURCE_PREFIX}{}", name.to_ascii_uppercase());
     let mut variables: Vec<_> =
         resources.iter().map(|(name, it)| (variable(name), it.to_string())).collect();
@@ -63,21 +66,21 @@ pub(super) fn for_grant(slots: Option<u32>, resources: &Resources) -> Vec<(Strin
 }
 
 /// Hides a worker's GPUs from a command that has received none.
-pub(super) fn hide_devices(variables: &mut BTreeMap<String, String>, offered: &Resources) {
+pub(super) fn hide_ungranted_gpus(variables: &mut BTreeMap<String, String>, offered: &Resources) {
     if offered.get(GPU).is_some_and(|it| !it.devices().is_empty()) && !variables.contains_key(CUDA)
     {
         variables.extend([(CUDA.into(), String::new()), (HIP.into(), "-1".into())]);
     }
 }
 
-/// Returns the slots that [`for_grant`] has recorded.
+/// Returns the slots that [`for_granted_resources`] has recorded.
 pub(super) fn slots_of(variables: &BTreeMap<String, String>) -> u32 {
     variables.get(SLOTS).and_then(|slots| slots.parse().ok()).unwrap_or(1)
 }
 
 /// Returns whether a variable says what an attempt has received. A job's own variable must not
 /// override it, or two jobs could use one device.
-pub(super) fn is_grant(name: &str) -> bool {
+pub(super) fn is_resource_grant_variable(name: &str) -> bool {
     name == CUDA || name == HIP || name.starts_with(RESOURCE_PREFIX)
 }
 

@@ -78,7 +78,7 @@ pub(super) fn kill_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u
     let groups = commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect_set();
     kill_all(|pid| {
         let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
-        match proc::fence_in_guard(pid, name) {
+        match proc::command_fence_under_guard(pid, name) {
             Some(fence) => fences.contains(&fence),
             None => stat.session == guard.as_raw_pid() && groups.contains(&stat.group),
         }
@@ -87,27 +87,28 @@ pub(super) fn kill_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u
 
 /// Returns a warning if `pidfd_open` is unavailable. The check makes a real call, because the
 /// kernel version does not reveal backports or seccomp filters.
-pub(super) fn kernel_warning() -> Option<String> {
-    let error =
-        pidfd_open(getpid(), PidfdFlags::empty()).err().filter(|error| is_missing(*error))?;
+pub(super) fn missing_pidfd_warning() -> Option<String> {
+    let error = pidfd_open(getpid(), PidfdFlags::empty())
+        .err()
+        .filter(|error| is_syscall_unavailable(*error))?;
     Some(format!(
         "pidfd_open: {error}. Commands still run, but their exits are noticed later. Use Linux 5.3 \
          or later, and allow this call in any seccomp filter"
     ))
 }
 
-fn is_missing(error: Errno) -> bool {
+fn is_syscall_unavailable(error: Errno) -> bool {
     matches!(error, Errno::NOSYS | Errno::PERM)
 }
 
 /// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
 /// killed processes, or `None` if some are still alive.
 fn kill_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
-    kill_all_by(Moment::now().after(KILL_TIMEOUT), has)
+    kill_matching_before_deadline(Moment::now().after(KILL_TIMEOUT), has)
 }
 
 /// On an overloaded host, one scan can outlast the deadline. It must still kill what it has found.
-fn kill_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
+fn kill_matching_before_deadline(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
     let (mut killed, mut late_scans) = (BTreeSet::new(), 0);
     loop {
         let found: Vec<_> = proc::all_pids().into_iter().filter(|pid| has(*pid)).collect();
@@ -118,7 +119,7 @@ fn kill_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
         for pid in found {
             // Open a pidfd and check again before the kill, in case the pid was reused.
             let process = pidfd_open(pid, PidfdFlags::empty());
-            if process.as_ref().is_err_and(|error| !is_missing(*error)) || !has(pid) {
+            if process.as_ref().is_err_and(|error| !is_syscall_unavailable(*error)) || !has(pid) {
                 continue;
             }
             let sent = match &process {
@@ -154,22 +155,22 @@ fn kill_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
 /// On a node that has slots, [`crate::worker::guard_link::Link::open`] makes the call. The search
 /// misses a process that has changed both its mark and its environment.
 pub fn end_survivors(notes: &Path) {
-    remove_copied_record(notes);
-    if notes.join(NOTE).exists() && !kill_survivors(notes) {
+    remove_copied_guard_name_file(notes);
+    if notes.join(NOTE).exists() && !kill_previous_guard_orphans(notes) {
         secret_file::remove(notes);
     }
 }
 
 /// Removes the guard's record from a copied directory. That guard belongs to the original, which
 /// may still be running commands on this host.
-pub(super) fn remove_copied_record(notes: &Path) {
+pub(super) fn remove_copied_guard_name_file(notes: &Path) {
     if secret_file::is_copy(notes) {
         let _was_missing = std::fs::remove_file(notes.join(NOTE)).is_err();
     }
 }
 
 /// Like [`end_survivors`]. Returns whether the previous guard is known, and has no process left.
-pub(super) fn kill_survivors(notes: &Path) -> bool {
+pub(super) fn kill_previous_guard_orphans(notes: &Path) -> bool {
     let path = notes.join(NOTE);
     let mut text = String::new();
     let read = File::open(&path)
@@ -182,7 +183,7 @@ pub(super) fn kill_survivors(notes: &Path) -> bool {
             return false;
         }
     }
-    let Some(name) = parse(&text) else {
+    let Some(name) = parse_guard_name_file(&text) else {
         log::warn!("ignoring {}, which does not contain a guard's name", path.display());
         return false;
     };
@@ -196,7 +197,7 @@ pub(super) fn kill_survivors(notes: &Path) -> bool {
     count.is_some()
 }
 
-fn parse(text: &str) -> Option<&str> {
+fn parse_guard_name_file(text: &str) -> Option<&str> {
     let name = text.strip_suffix('\n')?;
     let is_name = name.len() == NAME_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_name.then_some(name)
@@ -223,13 +224,13 @@ mod tests {
         let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
         let own = Pid::from_child(&child);
         // The child matches even as a zombie, like a process that cannot exit.
-        assert_eq!(kill_all_by(Moment(0), |pid| pid == own), None);
+        assert_eq!(kill_matching_before_deadline(Moment(0), |pid| pid == own), None);
         assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
     }
 
     #[test]
     fn torn_and_foreign_records_are_ignored() {
-        assert_eq!(parse("0123456789abcdef\n"), Some("0123456789abcdef"));
+        assert_eq!(parse_guard_name_file("0123456789abcdef\n"), Some("0123456789abcdef"));
         for text in [
             "",
             "0123456789abcdef",
@@ -237,7 +238,7 @@ mod tests {
             "0123456789abcdeg\n",
             "0123456789abcdef\n\n",
         ] {
-            assert_eq!(parse(text), None, "{text:?}");
+            assert_eq!(parse_guard_name_file(text), None, "{text:?}");
         }
     }
 }

@@ -112,25 +112,26 @@ pub(super) fn process_trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, S
 /// Returns the fence of the command that a process descends from. Uses the process's mark if this
 /// guard set it. Otherwise uses the process's initial environment.
 pub(super) fn fence_of(pid: Pid) -> Option<Fence> {
-    let marked = Mark::read(pid).filter(|mark| mark.guard == own_guard_number());
+    let marked = Mark::read(pid).filter(|mark| mark.guard == own_guard_rlimit_marker());
     marked.map(|mark| mark.fence).or_else(|| parse_fence(&environ(pid)?))
 }
 
 /// Returns the number of the current guard, which is this process or its ancestor.
-pub(super) fn own_guard_number() -> u64 {
-    process_mark::guard_number(&env::var(ENV_GUARD).unwrap_or_default())
+pub(super) fn own_guard_rlimit_marker() -> u64 {
+    process_mark::rlimit_marker_for_guard(&env::var(ENV_GUARD).unwrap_or_default())
 }
 
 /// Returns whether a process descends from `guard`, according to its mark or environment.
 pub(super) fn descends_from(pid: Pid, guard: &str) -> bool {
-    Mark::read(pid).is_some_and(|mark| mark.guard == process_mark::guard_number(guard))
+    Mark::read(pid).is_some_and(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard))
         || environ(pid)
             .is_some_and(|environ| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
 }
 
 /// Returns the fence of the command of `guard` that a process descends from.
-pub(super) fn fence_in_guard(pid: Pid, guard: &str) -> Option<Fence> {
-    let marked = Mark::read(pid).filter(|mark| mark.guard == process_mark::guard_number(guard));
+pub(super) fn command_fence_under_guard(pid: Pid, guard: &str) -> Option<Fence> {
+    let marked =
+        Mark::read(pid).filter(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard));
     marked.map(|mark| mark.fence).or_else(|| {
         let environ = environ(pid)?;
         parse_fence(&environ).filter(|_| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
@@ -198,7 +199,7 @@ pub(super) fn has_children() -> bool {
 
 /// Like [`children`], but may omit the children that other threads started. The cost then does not
 /// depend on the number of threads. The kernel gives all adopted children to the main thread.
-pub(super) fn adopted_and_own_children() -> Vec<Pid> {
+pub(super) fn adopted_and_thread_children() -> Vec<Pid> {
     let mut children = Vec::new();
     let read = [getpid(), gettid()].into_iter().try_for_each(|thread| {
         read_children(format!("/proc/self/task/{}/children", thread.as_raw_pid()), &mut children)

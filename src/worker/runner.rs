@@ -33,7 +33,7 @@ use crate::worker::guard_link::{FromGuard, Link};
 use crate::worker::guard_protocol::{Event, Measurement, Order, Settings, Start};
 use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
-use crate::worker::orphans::kernel_warning;
+use crate::worker::orphans::missing_pidfd_warning;
 use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
 use crate::worker::supervisor::saved_reports;
@@ -162,7 +162,7 @@ impl Runner {
     }
 
     /// Like [`Runner::start`], for a worker that gets commands by long poll, outside a node.
-    pub(crate) fn start_commands(
+    pub(crate) fn start_long_poll_worker(
         config: Config,
         equipment: Equipment,
         prepare: Prepare,
@@ -181,7 +181,7 @@ impl Runner {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "slots must be at least 1"));
         }
         tasks::reserve_threads(BLOCKING_THREADS)?;
-        kernel_warning().inspect(|fault| log::warn!("{fault}"));
+        missing_pidfd_warning().inspect(|fault| log::warn!("{fault}"));
         if config.adopts {
             set_child_subreaper(Some(getpid()))?;
         }
@@ -242,7 +242,7 @@ impl Runner {
     }
 
     /// See [`Supervisor::limit_overrun`].
-    pub(crate) fn limit_overrun(&self, overrun: Duration) {
+    pub(crate) fn set_max_shutdown_overrun(&self, overrun: Duration) {
         tasks::block_on(deliver(&self.inbox, Message::Overrun(overrun)));
     }
 
@@ -369,7 +369,7 @@ impl Driver {
 
     /// Sends the guard its settings, if they have changed.
     fn configure_guard(&mut self) {
-        let reserve = self.files.reserve_bytes();
+        let reserve = self.files.required_free_disk_bytes();
         if let Some(link) = &self.link
             && self.sent_reserve.replace(reserve) != Some(reserve)
         {
@@ -444,7 +444,9 @@ impl Driver {
                 self.link.iter().for_each(|link| link.extend_lease(prolong))
             }
             Action::KillCommands(commands) => {
-                if let Some(kill) = self.link.as_ref().map(|link| link.killer(commands)) {
+                if let Some(kill) =
+                    self.link.as_ref().map(|link| link.direct_kill_closure(commands))
+                {
                     self.deliver_when_ready(
                         tasks::URGENT.run(move || Message::Input(Input::CommandsKilled(kill()))),
                     );
@@ -477,7 +479,7 @@ impl Driver {
                 Some(reports) => saved_reports::write(dir, reports),
                 None => saved_reports::remove(dir),
             };
-            let write = move || hung_paths::required("--data", &dir, || save(&dir));
+            let write = move || hung_paths::run_and_warn_if_slow("--data", &dir, || save(&dir));
             if let Err(error) = tasks::spawn_blocking(write).await {
                 log::warn!("cannot save the worker's state for its next start: {error}");
             }
@@ -515,7 +517,7 @@ fn open_link(
         }
     };
     let notes = config.notes.as_deref();
-    let link = Link::open_measured(
+    let link = Link::open_with_usage_callback(
         &config.guard,
         &config.guard_args,
         slots,

@@ -20,7 +20,7 @@ pub(crate) fn mark_running_step() {
 }
 
 /// Returns whether `raftq step` is at work in any of these process trees.
-pub(super) fn is_running(roots: &[Pid]) -> bool {
+pub(super) fn has_running_step_process(roots: &[Pid]) -> bool {
     let mut open = roots.to_vec();
     for _ in 0..PROCESSES_MAX {
         let Some(pid) = open.pop() else { break };

@@ -19,18 +19,18 @@ pub(crate) fn check(defaults: &CommandDefaults, user: Option<&User>) {
         (None, None) if defaults.inherit_env => Path::new("."),
         (None, None) => own.home(),
     };
-    check_unless_hung(dir, user, "Set --command-dir to a writable directory");
+    check_dir_with_timeout(dir, user, "Set --command-dir to a writable directory");
 }
 
 /// Checks the directory of the program of `worker --exec`.
-pub(crate) fn check_current() {
-    check_unless_hung(Path::new("."), None, "Start the worker in a writable directory");
+pub(crate) fn check_current_dir_writable() {
+    check_dir_with_timeout(Path::new("."), None, "Start the worker in a writable directory");
 }
 
-fn check_unless_hung(dir: &Path, user: Option<&User>, remedy: &'static str) {
+fn check_dir_with_timeout(dir: &Path, user: Option<&User>, remedy: &'static str) {
     let (owned, user) = (dir.to_owned(), user.cloned());
     let check = move || warn_if_unwritable(&owned, user.as_ref(), remedy);
-    hung_paths::optional("the working directory", dir, check);
+    hung_paths::run_with_path_timeout("the working directory", dir, check);
 }
 
 fn warn_if_unwritable(dir: &Path, user: Option<&User>, remedy: &str) {

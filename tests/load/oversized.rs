@@ -195,7 +195,7 @@ fn dense_lists_of_jobs_share_a_budget() {
 
 /// No request is complete before all of them have been sent, so they cannot take turns.
 #[test]
-fn concurrent_valid_bodies_get_429() {
+fn concurrent_large_bodies_over_the_memory_budget_get_429() {
     let _machine = exclusive::machine();
     let node = CappedNode::with_memory(1 << 30);
     let job = json!({"payload": "x".repeat(600_000)}).to_string();

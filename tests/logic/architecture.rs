@@ -245,7 +245,7 @@ fn deterministic_modules_use_no_clock_io_or_randomness() {
 }
 
 #[test]
-fn released_types_are_converted_in_compat() {
+fn released_api_types_are_used_only_through_the_compat_module() {
     for (text, exempt) in DETOURS {
         let uses = uses_of(&[text], |it| {
             let is_exempt = exempt.iter().any(|path| it.path.starts_with(path));

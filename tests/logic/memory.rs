@@ -130,7 +130,7 @@ fn resource_limit_of_the_process_counts() {
 }
 
 #[test]
-fn oversized_load_aborts_with_required_memory() {
+fn loading_state_too_large_for_memory_reports_the_amount_needed() {
     let (before, now) = (memory(Bound::Group, 64, 60), memory(Bound::Group, 64, 1));
     assert_eq!(check_load(&before, &memory(Bound::Group, 64, 3), 50, 100), Ok(()));
     let why = check_load(&before, &now, 50, 100).unwrap_err();

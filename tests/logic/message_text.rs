@@ -398,7 +398,7 @@ fn count_matches(file: &str, code: &str) -> usize {
 }
 
 #[test]
-fn planted_matches_are_found() {
+fn lint_detects_matching_on_message_text() {
     for (file, code) in [
         ("a.rs", r#"if text.contains("needs level") {}"#),
         ("a.rs", r#"job.error.as_deref().unwrap_or_default().starts_with("Timeout")"#),
@@ -432,14 +432,14 @@ fn planted_matches_are_found() {
 }
 
 #[test]
-fn imported_constants_are_followed() {
+fn lint_follows_imported_string_constants() {
     let constant = ("src/b.rs".into(), r#"pub const GONE: &str = "was lost";"#.into());
     let user = ("src/a.rs".into(), "use crate::b::GONE; fn f() { it.contains(GONE); }".into());
     assert_eq!(matches_in(&[constant, user]).len(), 1);
 }
 
 #[test]
-fn other_code_is_accepted() {
+fn lint_accepts_code_that_does_not_match_on_message_text() {
     for (file, code) in [
         ("a.rs", r#"name.starts_with("log-") && TIMED_OUT.is_in(error)"#),
         ("a.rs", r#"fn f<'a>() { return Err("no such job"); } // error.contains("no such job")"#),

@@ -111,7 +111,7 @@ fn size() -> Size {
 }
 
 #[test]
-fn scopes_preserve_invariants() {
+fn model_check_of_every_built_in_scope_finds_no_violation() {
     let mut faults = Vec::new();
     for scope in scopes(size()) {
         let SearchResult { broken, unseen, is_exhausted, .. } = search(&scope, limit_or_hour());
@@ -129,7 +129,7 @@ fn scopes_preserve_invariants() {
 
 /// Searches a custom scope: `RAFTQ_SCOPE="start=led terms=3 messages=3"`.
 #[test]
-fn custom_scope_preserves_invariants() {
+fn model_check_of_a_custom_scope_finds_no_violation() {
     let Ok(words) = std::env::var("RAFTQ_SCOPE") else { return };
     let seen = search(&custom(&words), limit_or_hour());
     assert!(seen.broken.is_none(), "{:?} after {:.1} s", seen.broken, seen.seconds);

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn each_minute_and_the_run_end_without_faults() {
+    fn plan_ends_each_minute_with_a_fault_free_period() {
         for seed in 0..200 {
             let plan = plan(seed, 300_000, 5);
             for step in plan.processes.iter().chain(&plan.network) {

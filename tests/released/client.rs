@@ -26,7 +26,7 @@ pub mod support;
 
 #[cfg(feature = "server")]
 #[test]
-fn program_of_43d448b_runs() {
+fn client_code_written_for_43d448b_still_runs() {
     let cluster = support::harness::Cluster::start("released client", 1, &["--slots", "4"]);
     program::run(&[cluster.addr(1).to_owned()]).expect("it runs to its end");
 }

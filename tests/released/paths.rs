@@ -16,7 +16,7 @@ const _: () = {
 };
 
 #[test]
-fn old_path_names_the_same_type_as_the_new_one() {
+fn old_import_paths_resolve_to_the_same_types() {
     use std::any::TypeId;
     assert_eq!(TypeId::of::<raftq::client::client::Client>(), TypeId::of::<raftq::Client>());
     assert_eq!(TypeId::of::<raftq::client::context::Context>(), TypeId::of::<raftq::Context>());

@@ -32,7 +32,7 @@ fn variables_in(directory: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn cargo_uses_the_runner() {
+fn cargo_starts_tests_through_the_isolating_test_runner() {
     let directory = std::env::var("CLUSTER_DIR").unwrap_or_default();
     assert!(directory.ends_with("/no-cluster"), "start the tests through .cargo/test-runner");
 }

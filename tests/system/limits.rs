@@ -477,7 +477,7 @@ fn command_sees_128_variables_and_every_client_can_read_its_job() {
 }
 
 #[test]
-fn released_command_line_gets_every_awaited_job_and_omitted_output_is_marked() {
+fn old_cli_gets_every_awaited_job_with_oversized_output_marked_omitted() {
     let cluster = Cluster::start("large results", 1, &[]);
     // The large outputs take 3 MiB at most, and leave the rest of the frame to the small ones.
     let submit = |bytes: usize, count: usize| {

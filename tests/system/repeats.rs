@@ -8,7 +8,7 @@ use crate::support::repeat::{SINGLE_TRY, is_single_try, repeat};
 use crate::support::watchdog::excuse;
 
 #[test]
-fn only_a_long_enough_stall_excuses_a_failure() {
+fn test_failure_is_tolerated_only_after_a_long_enough_host_stall() {
     let second = Duration::from_secs(1);
     assert!(excuse((second, "a timer"), second, "it was slow").contains("a timer"));
     let short = (Duration::from_millis(999), "a timer");

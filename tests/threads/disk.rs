@@ -255,7 +255,7 @@ fn explore(body: impl Fn() + Send + Sync + 'static) {
 }
 
 #[test]
-fn disk_responds_once_in_any_interleaving() {
+fn each_disk_request_gets_one_response_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);

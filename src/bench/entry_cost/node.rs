@@ -52,7 +52,7 @@ pub(crate) fn job(number: u64, queue: &str, options: Options) -> NewJob {
     }
 }
 
-pub(crate) fn options_after(others: impl IntoIterator<Item = u64>) -> Options {
+pub(crate) fn options_depending_on(others: impl IntoIterator<Item = u64>) -> Options {
     Options { after: JobIds::new(others.into_iter().map(id)), ..Options::default() }
 }
 

@@ -18,7 +18,8 @@ use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
 use super::node::{
-    Cost, Fixture, Node, id, ids, job, options_after, payload_job, registration, tags, worker,
+    Cost, Fixture, Node, id, ids, job, options_depending_on, payload_job, registration, tags,
+    worker,
 };
 
 /// A test case: (command, description of its worst entry, measuring function, step limit). The
@@ -33,7 +34,7 @@ pub(crate) const ROWS: [Row; 42] = [
         15_000,
     ),
     ("SubmitJob", "each job depends on the next 64 jobs", submit_reversed_cost, 650),
-    ("SubmitJob", "one job, among commands with unmatched tags", absent_tags_cost, 50),
+    ("SubmitJob", "one job, among commands with unmatched tags", submit_past_unmet_tags_cost, 50),
     (
         "SubmitJob",
         "one member per batch, each batch with 4,000 dependents",
@@ -68,7 +69,7 @@ pub(crate) const ROWS: [Row; 42] = [
     (
         "AssignJob",
         "fill queues to their limits, among unmatched jobs",
-        assign_to_limits_cost,
+        assign_limited_queues_cost,
         6_700,
     ),
     (
@@ -115,11 +116,16 @@ pub(crate) const ROWS: [Row; 42] = [
     ("FireCron", "the maximum number of crons at once", fire_crons_cost, 810),
     ("CloseBatch", "a batch that contains all jobs", close_batch_cost, 50),
     ("SetLimits", "retention of zero (applied alone)", change_limits_cost, 570),
-    ("SubmitJob", "one job, among groups that are at their limit", among_full_groups_cost, 50),
+    (
+        "SubmitJob",
+        "one job, among groups that are at their limit",
+        submit_among_full_groups_cost,
+        50,
+    ),
     (
         "UpdateJobStatus",
         "one job of a flooded group, among groups at their limit",
-        flooded_group_cost,
+        backlogged_group_report_cost,
         54,
     ),
     ("ChangeGroupRules", "raise a limit that blocks all groups", unblock_groups_cost, 2_300),
@@ -143,15 +149,19 @@ fn callback_job(number: u64) -> NewJob {
 }
 
 fn member_job(number: u64, batch: u64, others: impl IntoIterator<Item = u64>) -> NewJob {
-    job(number, "default", Options { batch: Some(id(batch)), ..options_after(others) })
+    job(number, "default", Options { batch: Some(id(batch)), ..options_depending_on(others) })
 }
 
 /// A batch with many dependents, and unrelated jobs.
 fn batch_with_dependents(jobs: u64) -> Fixture {
-    let mut fixture =
-        Fixture::with_jobs([callback_job(1), plain_job(2), job(3, "default", options_after([2]))]);
+    let mut fixture = Fixture::with_jobs([
+        callback_job(1),
+        plain_job(2),
+        job(3, "default", options_depending_on([2])),
+    ]);
     let waiting = DEPENDENTS.min(jobs);
-    fixture.submit((0..waiting).map(|number| job(10 + number, "default", options_after([1]))));
+    fixture
+        .submit((0..waiting).map(|number| job(10 + number, "default", options_depending_on([1]))));
     fixture.submit((waiting..jobs).map(|number| plain_job(10 + number)));
     fixture
 }
@@ -161,7 +171,7 @@ fn batch_with_dependents(jobs: u64) -> Fixture {
 fn interleaved_jobs(jobs: u64, count: usize) -> Vec<NewJob> {
     let new = |at| match at % 2 {
         0 => member_job(100 + jobs + at, 1, [3]),
-        _ => job(100 + jobs + at, "default", options_after([1])),
+        _ => job(100 + jobs + at, "default", options_depending_on([1])),
     };
     (0..count as u64).map(new).collect()
 }
@@ -186,8 +196,9 @@ fn submit_atomic_cost(jobs: u64) -> Cost {
 fn submit_reversed_cost(jobs: u64) -> Cost {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     let count = BATCH_JOBS_MAX as u64;
-    let new = (0..count)
-        .map(|at| job(jobs + at, "default", options_after((1..=64).map(|next| jobs + at + next))));
+    let new = (0..count).map(|at| {
+        job(jobs + at, "default", options_depending_on((1..=64).map(|next| jobs + at + next)))
+    });
     let request = Request::SubmitBatch(new.collect());
     node.measure_worst_turn(|node| {
         let Reply::SubmittedBatch(results) = node.request(request) else { panic!() };
@@ -198,7 +209,7 @@ fn submit_reversed_cost(jobs: u64) -> Cost {
 /// Fills an entry with jobs that each join a different batch, and submits the entry. `others`
 /// returns the prerequisites of each existing job. Callback numbers start at [`CALLBACK`].
 fn members_of_many_batches_cost(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
-    let mut node = with_batches(jobs, others);
+    let mut node = node_with_empty_batches(jobs, others);
     let mut first = WAITER + jobs;
     node.measure_worst_turn(|node| {
         // Halve the number of batches until their dependents fit in one entry's budget.
@@ -222,10 +233,12 @@ const CALLBACK: u64 = 10;
 const WAITER: u64 = CALLBACK + BATCHES;
 
 /// Creates a node with empty batches and other jobs. `others` returns each job's prerequisites.
-fn with_batches(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Node {
-    let mut fixture = Fixture::with_jobs([plain_job(2), job(3, "default", options_after([2]))]);
+fn node_with_empty_batches(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Node {
+    let mut fixture =
+        Fixture::with_jobs([plain_job(2), job(3, "default", options_depending_on([2]))]);
     fixture.submit((0..BATCHES).map(|at| callback_job(CALLBACK + at)));
-    fixture.submit((0..jobs).map(|at| job(WAITER + at, "default", options_after(others(at)))));
+    fixture
+        .submit((0..jobs).map(|at| job(WAITER + at, "default", options_depending_on(others(at)))));
     Node::new(fixture)
 }
 
@@ -253,7 +266,7 @@ fn many_dependents_atomic_cost(jobs: u64) -> Cost {
 
 /// Like `crowded`, but not atomic. Jobs that exceed the entry's budget get a retryable rejection.
 fn many_dependents_cost(jobs: u64) -> Cost {
-    let mut node = with_batches(jobs, batch_prerequisites(jobs));
+    let mut node = node_with_empty_batches(jobs, batch_prerequisites(jobs));
     let first = WAITER + jobs;
     let new = (0..BATCH_JOBS_MAX as u64).map(|at| member_job(first + at, CALLBACK + at, [3]));
     let request = Request::SubmitBatch(new.collect());
@@ -274,7 +287,7 @@ fn tagged_job(number: u64, queue: &str) -> NewJob {
     job(number, queue, Options { tags: tags(&format!("host=away{number}")), ..Options::default() })
 }
 
-fn absent_tags_cost(jobs: u64) -> Cost {
+fn submit_past_unmet_tags_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs((0..jobs).map(|number| tagged_job(number, "default")));
     fixture.start_jobs(1, 4, []);
     let mut node = Node::new(fixture);
@@ -301,7 +314,7 @@ fn limited_queues(jobs: u64) -> (Fixture, u64) {
     (fixture, count)
 }
 
-fn assign_to_limits_cost(jobs: u64) -> Cost {
+fn assign_limited_queues_cost(jobs: u64) -> Cost {
     let (mut fixture, count) = limited_queues(jobs);
     fixture.start_jobs(1, WORKER_SLOTS_MAX, []);
     let mut node = Node::new(fixture);
@@ -353,7 +366,7 @@ fn report_at_limit_cost(jobs: u64) -> Cost {
 }
 
 /// Workers with all slots in use.
-fn full_workers(jobs: u64, workers: u64) -> Fixture {
+fn fixture_with_busy_workers(jobs: u64, workers: u64) -> Fixture {
     let mut fixture = Fixture::with_jobs((0..jobs).map(plain_job));
     let slots = u64::from(WORKER_SLOTS_MAX);
     for (number, first) in (0..jobs).step_by(WORKER_SLOTS_MAX as usize).enumerate() {
@@ -365,7 +378,7 @@ fn full_workers(jobs: u64, workers: u64) -> Fixture {
 }
 
 fn worker_restart_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(full_workers(jobs, 1));
+    let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
     let request = Request::RegisterWorker(registration(0, 2, WORKER_SLOTS_MAX));
     node.measure_worst_turn(|node| {
         assert_eq!(node.request(request), Reply::Registered);
@@ -388,7 +401,7 @@ fn first_tagged_worker_cost(jobs: u64) -> Cost {
 }
 
 fn lost_worker_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(full_workers(jobs, u64::MAX));
+    let mut node = Node::new(fixture_with_busy_workers(jobs, u64::MAX));
     node.measure_worst_turn(|node| {
         // The first leader grants workers a grace period.
         for _ in 0..400 {
@@ -402,7 +415,7 @@ fn lost_worker_cost(jobs: u64) -> Cost {
 }
 
 fn release_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(full_workers(jobs, 1));
+    let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
     let release =
         Release { worker: worker(0), incarnation: Incarnation(1), jobs: Vec::new(), leaving: true };
     node.measure_worst_turn(|node| {
@@ -412,20 +425,20 @@ fn release_cost(jobs: u64) -> Cost {
 }
 
 fn drain_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(full_workers(jobs, 1));
+    let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
     let request = Request::ChangeWorker { worker: worker(0), intake: Intake::Drain };
     node.measure_worst_turn(|node| drop(node.request(request)))
 }
 
 fn progress_cost(jobs: u64) -> Cost {
-    let mut node = Node::new(full_workers(jobs, 1));
+    let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
     let fence = node.machine().job(id(0)).unwrap().fence().unwrap();
     let report = ProgressReport { job: id(0), fence, percent: 50, note: "half".into() };
     node.measure_worst_turn(|node| drop(node.request(Request::ReportProgress(report))))
 }
 
 /// Jobs with one unique key each.
-fn with_unique_jobs(jobs: u64) -> Fixture {
+fn fixture_with_unique_jobs(jobs: u64) -> Fixture {
     let key = |number: u64| Some(UniqueKey::new(&format!("key{number}")).unwrap());
     let new =
         |number| job(number, "default", Options { unique: key(number), ..Options::default() });
@@ -433,7 +446,7 @@ fn with_unique_jobs(jobs: u64) -> Fixture {
 }
 
 fn cancel_cost(jobs: u64) -> Cost {
-    let mut fixture = with_unique_jobs(jobs);
+    let mut fixture = fixture_with_unique_jobs(jobs);
     // Fill the retention limit, so that each cancel purges another job.
     fixture.submit((0..100_000).map(|number| plain_job(jobs + number)));
     fixture.cancel(jobs..jobs + 100_000);
@@ -443,7 +456,7 @@ fn cancel_cost(jobs: u64) -> Cost {
 }
 
 fn bulk_cancel_cost(jobs: u64) -> Cost {
-    let mut fixture = with_unique_jobs(jobs);
+    let mut fixture = fixture_with_unique_jobs(jobs);
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::RESILIENCE);
     let (operation, action, mut count) = (OperationId(JobId::default()), Action::Cancel, 0);
     for part in ids(0..jobs).chunks(WAIT_JOBS_MAX) {
@@ -479,7 +492,7 @@ fn retry_chain_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::new();
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     fixture.submit(
-        (0..jobs).map(|number| job(number, "default", options_after(number.checked_sub(1)))),
+        (0..jobs).map(|number| job(number, "default", options_depending_on(number.checked_sub(1)))),
     );
     fixture.cancel(0..jobs);
     while fixture.0.dependencies().is_due() {
@@ -493,7 +506,7 @@ fn retry_chain_cost(jobs: u64) -> Cost {
 
 /// Returns a node with a fully occupied worker, and a request that cancels the worker's jobs.
 fn cancel_running_fixture(jobs: u64) -> (Node, Request) {
-    let mut fixture = full_workers(jobs, 1);
+    let mut fixture = fixture_with_busy_workers(jobs, 1);
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     let count = jobs.min(WORKER_SLOTS_MAX.into()).min(WAIT_JOBS_MAX as u64);
     (Node::new(fixture), Request::CancelJobs { ids: ids(0..count) })
@@ -520,7 +533,7 @@ fn unconfirmed_stop_cost(jobs: u64) -> Cost {
 }
 
 fn purge_cost(jobs: u64) -> Cost {
-    let mut fixture = with_unique_jobs(jobs);
+    let mut fixture = fixture_with_unique_jobs(jobs);
     fixture.cancel(0..jobs);
     let mut node = Node::new(fixture);
     let ids = ids(0..WAIT_JOBS_MAX as u64);
@@ -563,7 +576,7 @@ fn expiry_cost(jobs: u64) -> Cost {
 
 fn resolve_dependents_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs([plain_job(1)]);
-    fixture.submit((0..jobs).map(|at| job(2 + at, "default", options_after([1]))));
+    fixture.submit((0..jobs).map(|at| job(2 + at, "default", options_depending_on([1]))));
     let mut node = Node::new(fixture);
     node.measure_worst_turn(|node| {
         node.request(Request::CancelJobs { ids: ids([1]) });
@@ -585,7 +598,7 @@ fn cron(number: u64) -> NewCron {
 }
 
 /// Creates a node with jobs and crons. All the crons fire in the same minute.
-fn with_crons(jobs: u64, crons: u64) -> Node {
+fn node_with_crons(jobs: u64, crons: u64) -> Node {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     for number in 0..crons {
         assert!(matches!(
@@ -597,14 +610,14 @@ fn with_crons(jobs: u64, crons: u64) -> Node {
 }
 
 fn add_cron_cost(jobs: u64) -> Cost {
-    let mut node = with_crons(jobs, jobs.min(9_999));
+    let mut node = node_with_crons(jobs, jobs.min(9_999));
     node.measure_worst_turn(|node| {
         drop(node.request(Request::AddCron(Box::new(cron(jobs.min(9_999))), Placing::default())))
     })
 }
 
 fn trigger_cron_cost(jobs: u64) -> Cost {
-    let mut node = with_crons(jobs, 1);
+    let mut node = node_with_crons(jobs, 1);
     let change = crate::jobs::cron::CronChange::Trigger(id(jobs));
     let name = CronName::new("c0").unwrap();
     node.measure_worst_turn(|node| drop(node.request(Request::ChangeCron { name, change })))
@@ -612,7 +625,7 @@ fn trigger_cron_cost(jobs: u64) -> Cost {
 
 fn fire_crons_cost(jobs: u64) -> Cost {
     let crons = jobs.min(10_000);
-    let mut node = with_crons(jobs, crons);
+    let mut node = node_with_crons(jobs, crons);
     node.measure_worst_turn(|node| {
         node.advance_ticks(6_100);
         assert!(node.machine().crons_fired() >= crons);
@@ -645,7 +658,7 @@ fn group_job(number: u64, group: u64, options: Options) -> NewJob {
     job(number, "default", Options { group: format!("g{group}").parse().ok(), ..options })
 }
 
-fn at_level_7() -> Fixture {
+fn fixture_at_level_7() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::GROUPS);
     fixture
@@ -653,7 +666,7 @@ fn at_level_7() -> Fixture {
 
 /// Creates groups of two jobs on fully occupied workers. Job `n` runs in group `n`.
 fn half_running_groups(groups: u64, rule: GroupRuleChange) -> Fixture {
-    let mut fixture = at_level_7();
+    let mut fixture = fixture_at_level_7();
     fixture.apply(Command::ChangeGroupRules(QueueName::default(), rule));
     fixture.submit((0..2 * groups).map(|at| group_job(at, at % groups, Options::default())));
     for first in (0..groups).step_by(WORKER_SLOTS_MAX as usize) {
@@ -665,7 +678,7 @@ fn half_running_groups(groups: u64, rule: GroupRuleChange) -> Fixture {
 
 /// Creates ordered groups that are at their limit, and a worker with free slots. Group 0 has `jobs`
 /// further waiting jobs.
-fn full_groups(jobs: u64) -> Node {
+fn node_with_full_groups(jobs: u64) -> Node {
     let groups = jobs / 2;
     let mut fixture = half_running_groups(groups, GroupRuleChange::OrderedLimit(1));
     fixture.submit((jobs..2 * jobs).map(|number| group_job(number, 0, Options::default())));
@@ -676,16 +689,16 @@ fn full_groups(jobs: u64) -> Node {
     node
 }
 
-fn among_full_groups_cost(jobs: u64) -> Cost {
+fn submit_among_full_groups_cost(jobs: u64) -> Cost {
     let new = group_job(2 * jobs, jobs, Options::default());
-    full_groups(jobs).measure_worst_turn(|node| {
+    node_with_full_groups(jobs).measure_worst_turn(|node| {
         node.request(Request::SubmitJob(new));
         assert!(node.machine().job(id(2 * jobs)).unwrap().run.is_some());
     })
 }
 
-fn flooded_group_cost(jobs: u64) -> Cost {
-    let mut node = full_groups(jobs);
+fn backlogged_group_report_cost(jobs: u64) -> Cost {
+    let mut node = node_with_full_groups(jobs);
     let update = completion_report(&node, 0);
     node.measure_worst_turn(|node| {
         node.request(Request::UpdateJobStatus(update));
@@ -718,7 +731,7 @@ fn block_groups_cost(jobs: u64) -> Cost {
 }
 
 fn hold_groups_cost(jobs: u64) -> Cost {
-    let mut node = full_groups(jobs);
+    let mut node = node_with_full_groups(jobs);
     let hold = |number| {
         let mut update = completion_report(&node, number);
         update.verdict.completed = false;
@@ -732,7 +745,7 @@ fn hold_groups_cost(jobs: u64) -> Cost {
 }
 
 fn run_now_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    let (mut fixture, count) = (fixture_at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
     let later = || Options { delay_ms: Some(3_600_000), ..Options::default() };
     fixture.submit((0..jobs).map(|at| group_job(at, at, later())));
     Node::new(fixture).measure_worst_turn(|node| {
@@ -742,7 +755,7 @@ fn run_now_cost(jobs: u64) -> Cost {
 }
 
 fn update_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = (at_level_7(), jobs.min(BATCH_JOBS_MAX as u64));
+    let (mut fixture, count) = (fixture_at_level_7(), jobs.min(BATCH_JOBS_MAX as u64));
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::PLACEMENT);
     fixture.submit((0..jobs).map(|at| group_job(at, at, Options::default())));
     let options = Box::new(Correction { priority: Some(9), ..Correction::default() });

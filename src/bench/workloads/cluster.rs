@@ -59,7 +59,7 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn set_counting(&mut self, is_counting: bool) {
+    pub(super) fn set_instruction_counting(&mut self, is_counting: bool) {
         self.is_counting = is_counting;
     }
 

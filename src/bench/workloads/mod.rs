@@ -55,7 +55,7 @@ impl Workload {
         let other = |number| submit(Job::payload(format!("other-{number}"), "{}"), number);
         cluster.send(&(0..OTHER_QUEUES).map(other).collect::<Vec<_>>());
         (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick());
-        cluster.set_counting(true);
+        cluster.set_instruction_counting(true);
         let payload = Job::payload(QUEUE, vec![7; 256]);
         let payloads = Serves::Payloads(QueueName::new(QUEUE).into_iter().collect());
         let command = Job::command(["convert", "in.png", "out.jpg"]);
@@ -66,19 +66,21 @@ impl Workload {
             }
             Self::Submit => (submit_all(&mut cluster, &payload, 1), 0),
             Self::Submits => (submit_all(&mut cluster, &payload, 64), 0),
-            Self::Cycle => (0, run_all(&mut cluster, &payload, payloads, 64)),
+            Self::Cycle => (0, submit_and_complete_all(&mut cluster, &payload, payloads, 64)),
             Self::Task => {
                 let task = payload.meta("task", "send_mail").keep_output(1 << 20).retries(3);
-                (0, run_all(&mut cluster, &task, payloads, 8))
+                (0, submit_and_complete_all(&mut cluster, &task, payloads, 8))
             }
-            Self::Command => (0, run_all(&mut cluster, &command, Serves::Commands, 2)),
+            Self::Command => {
+                (0, submit_and_complete_all(&mut cluster, &command, Serves::Commands, 2))
+            }
             Self::Here => {
                 let here = command.chdir("/home/me/photos").stdout("convert.log");
                 let here = (0..40).fold(here, |job, n| job.env(format!("V{n}"), "x".repeat(50)));
-                (0, run_all(&mut cluster, &here, Serves::Commands, 2))
+                (0, submit_and_complete_all(&mut cluster, &here, Serves::Commands, 2))
             }
         };
-        cluster.set_counting(false);
+        cluster.set_instruction_counting(false);
         (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick());
         for counts in cluster.machines().map(|machine| machine.counts()) {
             assert_eq!(counts.pending, u64::from(OTHER_QUEUES + pending));
@@ -104,7 +106,7 @@ fn submit_all(cluster: &mut Cluster, job: &Job, together: u32) -> u32 {
 }
 
 /// Submits a backlog, lets one worker complete it, and returns the number of jobs.
-fn run_all(cluster: &mut Cluster, job: &Job, serves: Serves, slots: u32) -> u32 {
+fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slots: u32) -> u32 {
     let count = submit_all(cluster, job, 64);
     let (worker, incarnation) = (WorkerId::new("worker").expect("a valid name"), Incarnation(1));
     cluster.send(&[Request::RegisterWorker(Registration {

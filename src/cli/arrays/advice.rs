@@ -59,7 +59,7 @@ pub(super) fn suggest_retry(array: &JobView, session: &Session) {
 }
 
 /// Names what a retry of an array has left failed.
-pub(in crate::cli) fn report_unretried(array: JobId, session: &Session) {
+pub(in crate::cli) fn report_jobs_left_failed(array: JobId, session: &Session) {
     if let Some(workflow) = workflow_needing_retry(array, session) {
         let (program, jobs) = (session.program(), describe_related(&workflow));
         narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));

@@ -95,7 +95,7 @@ fn describe_progress(members: &Members, size: u64, (count, took): (u64, Duration
 }
 
 /// Prints on stderr how far an array has come, and why its elements have failed.
-pub(super) fn summarize(job: &JobView, session: &Session) {
+pub(super) fn print_array_summary(job: &JobView, session: &Session) {
     let Some((members, size)) = element_counts(job).filter(|_| job.status != Status::Completed)
     else {
         return;

@@ -132,7 +132,7 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
             ("cluster_id", json!(head.cluster.to_string())),
             ("members", json!(members)),
             ("taken_ms", json!(Number(head.taken_ms.0))),
-            ("last_entry_ms", json!(Number(machine.wall().0))),
+            ("last_entry_ms", json!(Number(machine.applied_wall_time().0))),
             ("is_stale", json!(head.is_stale)),
         ];
         let numbers = numbers.map(|(key, number)| (key, json!(Number(number))));
@@ -142,7 +142,7 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
         ("cluster", head.cluster.to_string()),
         ("members", plain(&members.join(","))),
         ("taken", format_time_and_age(head.taken_ms)),
-        ("last entry", format_time_and_age(machine.wall())),
+        ("last entry", format_time_and_age(machine.applied_wall_time())),
         ("stale", if head.is_stale { "yes: no leader confirmed it" } else { "no" }.into()),
     ];
     let mut lines = texts.into_iter().chain(numbers.map(|(key, it)| (key, it.to_string())));

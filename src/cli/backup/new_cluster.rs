@@ -145,7 +145,7 @@ impl DataDir {
         out: &mut Out,
     ) -> Result<(), Failure> {
         let (path, addr) = (self.disk.path(), addr.unwrap_or(ADDR));
-        let notes = restore_notes(origin, &machine, &rebased);
+        let notes = post_restore_notes(origin, &machine, &rebased);
         let staged = new_cluster::stage(&self.disk, origin, machine, node, addr);
         let meta =
             staged.and_then(|meta| self.restore_ownership().map(|()| meta)).map_err(|error| {
@@ -198,7 +198,7 @@ fn inherit_owner(path: &Path) -> io::Result<()> {
     if geteuid().is_root() { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
 }
 
-fn restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
+fn post_restore_notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
     let mut notes = vec![
         format!(
             "The data is from {}. Jobs that were submitted after that time are missing, and jobs \

@@ -92,7 +92,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
         .filter(|path| fs::canonicalize(path).ok().is_none_or(|it| seen.insert(it)));
     let dirs = paths.map(|path| lock(path)).collect::<Result<Vec<_>, _>>()?;
     for dir in &dirs {
-        if is_interrupted(dir.disk.path())? {
+        if has_interrupted_recovery(dir.disk.path())? {
             return finish_interrupted(dir, args.dry_run);
         }
     }
@@ -127,13 +127,15 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     out.flush().map(|()| Exit::Ok)
 }
 
-fn is_interrupted(path: &Path) -> Result<bool, Failure> {
+fn has_interrupted_recovery(path: &Path) -> Result<bool, Failure> {
     new_cluster::is_interrupted(&Directory::new(path))
         .map_err(|error| Failure::at_path(path, error))
 }
 
 fn lock(path: &Path) -> Result<DataDir, Failure> {
-    if is_interrupted(path)? || identity::is_known(&ReadOnly::new(path), path).is_ok_and(|it| it) {
+    if has_interrupted_recovery(path)?
+        || identity::is_known(&ReadOnly::new(path), path).is_ok_and(|it| it)
+    {
         return DataDir::lock(path);
     }
     Err(Failure::at_path(path, "it is not the data directory of a node: it has no identity file"))
@@ -150,7 +152,7 @@ fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
 
 fn inspect(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> {
     let survivor = read(dir)?;
-    let head = Head { taken_ms: survivor.machine.wall(), ..survivor.head() };
+    let head = Head { taken_ms: survivor.machine.applied_wall_time(), ..survivor.head() };
     let can_vote = survivor.can_vote();
     if head.cluster.is_unknown() {
         return Err(Failure::at_path(dir.disk.path(), "it contains no cluster data: leave it out"));
@@ -161,7 +163,7 @@ fn inspect(dir: &DataDir, keeps: bool) -> Result<DirSummary<'_>, Failure> {
         last_term: survivor.last_term,
         commit_index: survivor.commit_index,
         can_vote,
-        missing_tail: survivor.missing_tail().map(Into::into),
+        missing_tail: survivor.missing_tail_description().map(Into::into),
         survivor: keeps.then_some(survivor),
     })
 }

@@ -171,8 +171,9 @@ impl Fetch {
         let path =
             if self.is_stale { "/api/v1/backup?consistency=stale" } else { "/api/v1/backup" };
         let Access { token, tls } = &self.access;
-        let lost =
-            |error: io::Error| FetchError::Retry(tls_failure::describe_any(&error, tls.is_some()));
+        let lost = |error: io::Error| {
+            FetchError::Retry(tls_failure::describe_io_or_tls_error(&error, tls.is_some()))
+        };
         let (status, body) = download::get(
             addr,
             path,

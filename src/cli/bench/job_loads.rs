@@ -142,8 +142,8 @@ impl Workers {
         let builder = credentials::client()?.seeds(addrs.iter().cloned());
         let client = builder.clone().build().map(Client::from).map_err(failure)?;
         let ended = Ended::default();
-        let sweeper =
-            Sweeper::start_counting(client, ended.clone(), count_purged).map_err(failure)?;
+        let sweeper = Sweeper::start_with_count_callback(client, ended.clone(), count_purged)
+            .map_err(failure)?;
         let (mut stops, mut threads) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let client = builder.clone().build().map_err(failure)?;
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn failover_without_an_acknowledgement_on_both_sides_has_no_result() {
+    fn failover_gap_needs_acks_before_and_after_the_kill() {
         assert_eq!(gap_ms(&[980, 990, 1000], 1000), None);
         assert_eq!(gap_ms(&[1500, 1510], 1000), None);
         assert_eq!(gap_ms(&[], 1000), None);

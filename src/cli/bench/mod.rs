@@ -392,7 +392,8 @@ fn measure_cluster(
     let mut points = [Vec::new(), Vec::new()];
     for in_flight in loads {
         let plan = Plan { args: &args.rounds, batch, in_flight };
-        let (ours, floors) = compare(what, &plan, &cluster, floor.as_ref(), session, run)?;
+        let (ours, floors) =
+            measure_against_baseline(what, &plan, &cluster, floor.as_ref(), session, run)?;
         show(what, &plan, &cluster, (&ours, floors.as_ref()), session.json(), out)?;
         if ours.requests == 0 {
             return Err(Failure::other("no request completed during the measurement"));
@@ -422,7 +423,7 @@ fn measure_cluster(
 }
 
 /// Measures the cluster and the floor in alternating rounds.
-fn compare(
+fn measure_against_baseline(
     what: &str,
     plan: &Plan<'_>,
     cluster: &Cluster,

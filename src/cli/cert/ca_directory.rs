@@ -10,7 +10,9 @@ use crate::clock;
 use crate::collections;
 use crate::format::values;
 use crate::net::auth::peer_user;
-use crate::net::tls::{CA, CA_KEY, CERTIFICATE, Files, JOINED, KEY, PEERS, node_in_dir};
+use crate::net::tls::{
+    CA, CA_KEY, CERTIFICATE, Files, JOINED, KEY, PEERS, node_id_from_certificate,
+};
 use crate::transport::certificates::{Authority, Pair};
 use crate::transport::expiry::format_timestamp;
 use crate::transport::tls::{CaBundle, good_until, split_certificates};
@@ -37,7 +39,7 @@ impl<'a> CaDirectory<'a> {
         Ok(Self { dir, authority, bundle: pair.certificate, signer })
     }
 
-    pub(super) fn signer(&self) -> &str {
+    pub(super) fn signer_certificate(&self) -> &str {
         &self.signer
     }
 
@@ -113,7 +115,7 @@ pub(in crate::cli) fn install_node(
 
 /// Finds node certificates in `dir` and `dir/node-N`. Returns each node's id, address and folder.
 pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, Failure> {
-    let (nodes, own) = (all_nodes(dir)?, node_in_dir(dir));
+    let (nodes, own) = (all_nodes(dir)?, node_id_from_certificate(dir));
     if let Some(id) = own.filter(|own| !nodes.iter().any(|(id, _)| id == own)) {
         let text = format!(
             "this directory has a certificate for node {id}, but that node's \

@@ -9,7 +9,7 @@ use crate::cli::cert::ca_directory::read;
 use crate::cli::support::credentials::{KNOWN, OWN, setting};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::owned_files::{Readers, make_dir, write};
-use crate::cli::support::user_settings::settings_of_cluster;
+use crate::cli::support::user_settings::settings_dir_if_same_cluster;
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::tls::{CaBundle, Connector, split_certificates};
 
@@ -56,11 +56,11 @@ pub(in crate::cli) fn install_ca(args: &InstallArgs) -> Outcome {
 /// Replaces `ca.crt` in each directory. Also updates the user's settings if they belong to the same
 /// cluster. If the new CA would invalidate a working certificate in `dirs`, no file is changed.
 pub(super) fn replace_ca(dirs: &[PathBuf], bundle: &str) -> Result<(), Failure> {
-    dirs.iter().try_for_each(|dir| check_still_valid(dir, bundle))?;
+    dirs.iter().try_for_each(|dir| check_bundle_keeps_certs_valid(dir, bundle))?;
     for dir in dirs {
         write_ca(dir, bundle)?;
     }
-    let Some(settings) = settings_of_cluster(bundle) else { return Ok(()) };
+    let Some(settings) = settings_dir_if_same_cluster(bundle) else { return Ok(()) };
     if fs::read_to_string(settings.join(KNOWN)).is_ok_and(|known| known == bundle) {
         return Ok(());
     }
@@ -78,7 +78,7 @@ fn write_ca(dir: &Path, bundle: &str) -> Result<(), Failure> {
 }
 
 /// Certificates that are already invalid are ignored, because the new CA may make them valid.
-fn check_still_valid(dir: &Path, bundle: &str) -> Result<(), Failure> {
+fn check_bundle_keeps_certs_valid(dir: &Path, bundle: &str) -> Result<(), Failure> {
     let old = fs::read(dir.join(CA)).unwrap_or_default();
     for (name, remedy) in [(CERTIFICATE, "cert renew"), (OWN, "cert install-client")] {
         let Ok(chain) = fs::read(dir.join(name)) else { continue };

@@ -24,7 +24,9 @@ use crate::clock;
 use crate::format::ticket::{GOOD_MS, Invitation, Ticket, file_name};
 use crate::format::values::{self, Peers};
 use crate::net::handshake::peer_list;
-use crate::net::tls::{CA, CA_KEY, CERTIFICATE, INVITATIONS, JOINED, PEERS, node_in_dir};
+use crate::net::tls::{
+    CA, CA_KEY, CERTIFICATE, INVITATIONS, JOINED, PEERS, node_id_from_certificate,
+};
 use crate::transport::certificates::new_authority;
 use crate::transport::tls::{CaBundle, first_certificate};
 use crate::types::NodeId;
@@ -166,7 +168,7 @@ pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
 fn init(args: &InitArgs) -> Outcome {
     let InitArgs { peers: Peers(peers), id, all, dir } = args;
     let first = peers.first().map(|(id, _)| *id).unwrap_or_default();
-    let existing = node_in_dir(dir).filter(|_| !all);
+    let existing = node_id_from_certificate(dir).filter(|_| !all);
     let own = id.map(NodeId).or(existing).unwrap_or(first);
     if !peers.iter().any(|(id, _)| *id == own) {
         return Err(Failure::usage(format!("--id {own}: no such node in --peers"))
@@ -195,7 +197,7 @@ fn renew(ticket: &str, dir: &Path) -> Outcome {
     let text = if ticket == "-" { install::read_stdin()? } else { ticket.to_owned() };
     let ticket = join::read_ticket(&text)?;
     read(&dir.join(CERTIFICATE))?;
-    if node_in_dir(dir).is_some_and(|node| node != NodeId(ticket.node)) {
+    if node_id_from_certificate(dir).is_some_and(|node| node != NodeId(ticket.node)) {
         let (node, dir) = (ticket.node, dir.display());
         let text = format!("the ticket is for node {node}, but {dir} belongs to another node");
         return Err(Failure::usage(text));
@@ -217,7 +219,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let ca = CaDirectory::open(dir)?;
     // The invited node will connect to this directory's node, and will trust only the signing CA.
     let chain = read(&dir.join(CERTIFICATE))?;
-    let signer = CaBundle::new(ca.signer().as_bytes());
+    let signer = CaBundle::new(ca.signer_certificate().as_bytes());
     signer.and_then(|signer| signer.verify_node(chain.as_bytes())).map_err(|why| {
         Failure::at_path(
             &dir.join(CERTIFICATE),
@@ -252,7 +254,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     make_dir(&invitations)?;
     remove_expired(&invitations);
     write(&invitations, &[(&file_name(&secret), &text, Readers::Owner)])?;
-    let authority = fingerprint(ca.signer());
+    let authority = fingerprint(ca.signer_certificate());
     let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
     let text = ticket.to_text().map_err(|why| Failure::at_path(dir, why))?;
     narrate(&format!(
@@ -306,7 +308,7 @@ fn remove_expired(invitations: &Path) {
 
 /// Returns the address of the node that owns the certificate in `dir`.
 fn own_address(dir: &Path, peers: &[(NodeId, String)]) -> Result<String, Failure> {
-    let own = node_in_dir(dir);
+    let own = node_id_from_certificate(dir);
     let found = own.and_then(|own| peers.iter().find(|(id, _)| *id == own));
     let missing = || {
         Failure::at_path(

@@ -126,13 +126,18 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
     let probe = Authority::new(&pair).and_then(|ca| ca.client("ca-rotation", clock::wall()));
     let probe = probe.map_err(|why| Failure::at_path(&dir.join(NEXT_CA_KEY), why))?;
     local_nodes(dir)?;
-    check_nodes(args, &pair.certificate, Some(&probe), "accept certificates of the new CA")
-        .map_err(|failure| {
-            failure.hint(
-                "Install ca.crt on those nodes: raftq cert install-ca \
+    wait_for_nodes_with_ca(
+        args,
+        &pair.certificate,
+        Some(&probe),
+        "accept certificates of the new CA",
+    )
+    .map_err(|failure| {
+        failure.hint(
+            "Install ca.crt on those nodes: raftq cert install-ca \
             --help",
-            )
-        })?;
+        )
+    })?;
 
     write(dir, &[(CA_KEY, &pair.key, Readers::Owner), (CA, &pair.certificate, Readers::All)])?;
     for name in [NEXT_CA, NEXT_CA_KEY] {
@@ -162,15 +167,19 @@ fn finish(args: &CheckedStep) -> Result<(), Failure> {
             .hint("Switch to the new CA first: raftq cert rotate switch DIR"));
     }
     let ca = CaDirectory::open(dir)?;
-    check_nodes(args, ca.signer(), None, "present a certificate of the new CA").map_err(
-        |failure| {
-            failure.hint(
-                "Renew the certificates of those nodes: raftq cert renew \
+    wait_for_nodes_with_ca(
+        args,
+        ca.signer_certificate(),
+        None,
+        "present a certificate of the new CA",
+    )
+    .map_err(|failure| {
+        failure.hint(
+            "Renew the certificates of those nodes: raftq cert renew \
             --help",
-            )
-        },
-    )?;
-    replace_ca(&certificate_dirs(dir)?, ca.signer())?;
+        )
+    })?;
+    replace_ca(&certificate_dirs(dir)?, ca.signer_certificate())?;
     narrate(&format!(
         "raftq: removed the old CA. Nodes and clients still trust it until you install {}/{CA} on \
          each of them (raftq cert install-ca)",
@@ -186,7 +195,7 @@ fn certificate_dirs(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Waits until every node responds. The client trusts `ca` and uses `own` as its certificate.
-fn check_nodes(
+fn wait_for_nodes_with_ca(
     args: &CheckedStep,
     ca: &str,
     own: Option<&Pair>,

@@ -8,7 +8,7 @@ use crate::cli::support::credentials;
 use crate::clock;
 use crate::format::number::Number;
 use crate::transport::expiry::{Expiry, State, format_timestamp};
-use crate::transport::inspection::expiries_at;
+use crate::transport::inspection::fetch_node_cert_expiries;
 use crate::types::NodeId;
 use crate::wire::message::ClusterStatus;
 
@@ -59,7 +59,7 @@ impl Certificates {
 }
 
 /// Returns the warnings by address. This is the fallback when the member list is unavailable.
-pub(super) fn warnings_at(addrs: &[String]) -> Vec<String> {
+pub(super) fn expiry_warnings_by_address(addrs: &[String]) -> Vec<String> {
     let addrs: Vec<&str> = addrs.iter().map(String::as_str).collect();
     let found = addrs.iter().zip(inspect(&addrs));
     found.filter_map(|(addr, expiry)| Some(expiry_warnings(addr, &expiry?))).flatten().collect()
@@ -70,7 +70,7 @@ pub(super) fn warnings_at(addrs: &[String]) -> Vec<String> {
 fn inspect(addrs: &[&str]) -> Vec<Option<Expiry>> {
     let has_ca = std::env::var_os("RAFTQ_CA").is_some()
         || credentials::setting(credentials::KNOWN).is_some_and(|path| path.exists());
-    if has_ca { expiries_at(addrs, INSPECTION_TIMEOUT) } else { Vec::new() }
+    if has_ca { fetch_node_cert_expiries(addrs, INSPECTION_TIMEOUT) } else { Vec::new() }
 }
 
 fn expiry_warnings(node: &str, expiry: &Expiry) -> Vec<String> {

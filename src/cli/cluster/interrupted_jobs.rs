@@ -35,7 +35,7 @@ fn collect_warnings(
     let built_in = nodes.iter().copied().map(WorkerId::built_in).collect_set();
     let mut lines = Vec::new();
     for worker in &built_in {
-        lines.extend(warning(
+        lines.extend(interruption_warning_lines(
             &running_jobs(Some(worker.clone()), session)?,
             &format!("on worker {worker}, which stops with its node"),
             &format!("To let them finish first: {program} worker drain {worker} --wait"),
@@ -45,7 +45,7 @@ fn collect_warnings(
         let (mut page, leased) = (running_jobs(None, session)?, leased_jobs(session)?);
         let is_listed = |job: &JobView| job.worker.as_ref().is_some_and(|it| built_in.contains(it));
         page.jobs.retain(|job| !is_listed(job) && !leased.contains(&job.id));
-        lines.extend(warning(
+        lines.extend(interruption_warning_lines(
             &page,
             "whose lease of 3s would expire without a quorum",
             &format!(
@@ -79,7 +79,7 @@ fn leased_jobs(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
     Ok(attempts.iter().map(|attempt| attempt.job).collect())
 }
 
-fn warning(page: &Page, which: &str, remedy: &str) -> Vec<String> {
+fn interruption_warning_lines(page: &Page, which: &str, remedy: &str) -> Vec<String> {
     if page.jobs.is_empty() {
         return Vec::new();
     }

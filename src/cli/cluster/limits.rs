@@ -187,7 +187,7 @@ pub(crate) fn memory_warning(limits: &Limits) -> Option<String> {
 }
 
 /// Warns wherever a cluster limit overrides a queue's retention rule.
-pub(in crate::cli) fn warn_if_overridden(rule: &Retain, session: &Session) {
+pub(in crate::cli) fn warn_if_retention_overridden(rule: &Retain, session: &Session) {
     // Earlier releases do not support this request.
     let Ok(limits) = session.limits() else { return };
     let count: fn(u64) -> String = |count| count.to_string();

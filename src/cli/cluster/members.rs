@@ -161,7 +161,7 @@ fn check_quorum(
     let has_all = |node: &NodeStatus| node.match_index >= goal || status.leader == Some(node.id);
     let up: Vec<NodeId> = match status.in_sync.as_slice() {
         [] => rest().filter(|it| it.is_alive && is_ready(&it.addr)).map(|it| it.id).collect(),
-        _ => health.voters_without(ids, &has_all),
+        _ => health.connected_voters_excluding(ids, &has_all),
     };
     let down: Vec<NodeId> = rest().map(|node| node.id).filter(|id| !up.contains(id)).collect();
     let voters = status.voters().count();
@@ -180,7 +180,7 @@ fn check_quorum(
             let ids = NodeId::list(down.iter().copied());
             let no = no.hint(format!("Cut off, down or catching up: node {ids}"));
             let links = findings.iter().filter(|it| it.kind == kinds::LINK_DOWN);
-            let problems = down.iter().filter_map(|id| health.problem_of(*id)).chain(links);
+            let problems = down.iter().filter_map(|id| health.node_local_problem(*id)).chain(links);
             problems.fold(no, |no, problem| no.hint(problem.to_string()))
         }
     }))

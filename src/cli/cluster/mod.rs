@@ -174,7 +174,7 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
             let tls = credentials::encryption()?;
             let (names, deadline) = (Names::default(), Deadline::after(session.limit()));
             let is_ready = |addr: &str| {
-                one_request::look_up(
+                one_request::resolve_host_names(
                     &names,
                     &[addr.to_owned()],
                     deadline.left_at_most(LOOKUP_TIMEOUT_MAX),
@@ -256,7 +256,7 @@ fn run_status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
 
 /// Adds hints about expired certificates, which may explain why no node responded.
 fn with_certificate_hints(mut failure: Failure, session: &Session) -> Failure {
-    failure.hints.extend(certificate_expiry::warnings_at(&session.target().addrs));
+    failure.hints.extend(certificate_expiry::expiry_warnings_by_address(&session.target().addrs));
     failure
 }
 
@@ -497,7 +497,7 @@ fn run_ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let tls = credentials::encryption()?;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
     let names = Names::default();
-    one_request::look_up(&names, addrs, deadline.left_at_most(LOOKUP_TIMEOUT_MAX));
+    one_request::resolve_host_names(&names, addrs, deadline.left_at_most(LOOKUP_TIMEOUT_MAX));
     loop {
         let answers: Vec<Result<(), String>> = addrs
             .iter()
@@ -547,7 +547,8 @@ fn check_ready(
     time: Duration,
 ) -> Result<(), String> {
     let time = time.max(READY_TIMEOUT_MIN);
-    let (status, body) = one_request::request_with_names(names, addr, "/readyz", None, tls, time)?;
+    let (status, body) =
+        one_request::request_with_dns_cache(names, addr, "/readyz", None, tls, time)?;
     parse_readiness(status, &body)
 }
 
@@ -604,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_nodes_are_unhealthy_only_below_the_required_count() {
+    fn cluster_is_unhealthy_if_fewer_nodes_are_alive_than_required() {
         let one_dead = cluster(vec![node(1, true, 0, ""), node(2, false, 0, "")]);
         assert_eq!(fault(&one_dead, None), None);
         let (exit, text) = fault(&one_dead, Some(2)).unwrap();

@@ -143,7 +143,7 @@ fn is_switch(flag: &Arg) -> bool {
 }
 
 /// Returns whether a flag takes a comma-separated list, judging by its value name.
-fn takes_commas(flag: &Arg) -> bool {
+fn takes_comma_separated_list(flag: &Arg) -> bool {
     let names = flag.get_value_names().unwrap_or_default();
     names.iter().any(|name| name.contains(",...") || name.contains("ADDRS"))
 }
@@ -167,7 +167,7 @@ fn values_for(flag: &Arg, value: &DeValue<'_>) -> Result<Vec<String>, String> {
                 list.iter().map(|it| value_to_arg(it.get_ref())).collect::<Result<Vec<_>, _>>()?;
             if matches!(flag.get_action(), ArgAction::Append) {
                 words
-            } else if takes_commas(flag) {
+            } else if takes_comma_separated_list(flag) {
                 vec![words.join(",")]
             } else {
                 return Err("write one value, not a list".into());

@@ -12,7 +12,7 @@ use crate::cli::support::exit::Failure;
 use crate::worker::hung_paths;
 
 /// Expands `--config` in a command line, if the flag is present.
-pub(in crate::cli) fn expand(
+pub(in crate::cli) fn expand_config_flag(
     args: Vec<OsString>,
     grammar: fn() -> Command,
 ) -> Result<Vec<OsString>, Failure> {
@@ -21,7 +21,7 @@ pub(in crate::cli) fn expand(
     let Some((verb, given)) = parse_leniently(&args, grammar()) else { return Ok(args) };
     // The `--config` argument may belong to a job's command rather than to raftq.
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(args) };
-    let file = hung_paths::required("--config", path, || ConfigFile::read(path))?;
+    let file = hung_paths::run_and_warn_if_slow("--config", path, || ConfigFile::read(path))?;
     let settings = effective_settings(&file, &verb, &given)?;
     Ok(insert(args, at, &settings))
 }
@@ -31,13 +31,13 @@ pub(super) fn parse_leniently(
     args: &[OsString],
     grammar: Command,
 ) -> Option<(Command, ArgMatches)> {
-    let mut grammar = allow_tickets(grammar).ignore_errors(true);
+    let mut grammar = allow_any_join_value(grammar).ignore_errors(true);
     let (name, given) = grammar.try_get_matches_from_mut(args).ok()?.remove_subcommand()?;
     Some((grammar.find_subcommand(name)?.clone(), given))
 }
 
 /// Lets `--join` accept any text, because a ticket is expanded only after the file is read.
-pub(super) fn allow_tickets(grammar: Command) -> Command {
+pub(super) fn allow_any_join_value(grammar: Command) -> Command {
     let admit = |flag: Arg| match key_of(&flag) {
         "join" => flag.value_parser(clap::value_parser!(String)),
         _ => flag,

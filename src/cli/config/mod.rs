@@ -12,12 +12,14 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use serde::Serialize;
 
 use crate::cli::config::file::{ConfigFile, Setting, configurable_flags, key_of};
-use crate::cli::config::flags::{allow_tickets, effective_settings, insert, parse_leniently};
+use crate::cli::config::flags::{
+    allow_any_join_value, effective_settings, insert, parse_leniently,
+};
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::worker::{self, WorkerOptions};
-use crate::net::tls::{CERTIFICATE, Tls, node_in_dir};
+use crate::net::tls::{CERTIFICATE, Tls, node_id_from_certificate};
 use crate::transport::plaintext::OrPlain;
 use crate::types::NodeId;
 
@@ -108,7 +110,8 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
     let settings = effective_settings(&file, &verb, &given)?;
     let line = insert(line, 2, &settings);
     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let found = parse(&line, allow_tickets(grammar.clone()), name, |_| true).map_err(wrong)?;
+    let found =
+        parse(&line, allow_any_join_value(grammar.clone()), name, |_| true).map_err(wrong)?;
     match args.verb {
         ConfigVerb::Show(_) => {
             show(configurable_flags(&verb).map(|flag| row(flag, &found, &settings)), json, out)?;
@@ -116,7 +119,7 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
         ConfigVerb::Check(_) => {
             let has_ticket = values(&found, "join").iter().any(|value| is_ticket(value));
             let is_filled_in = |flag: &Arg| has_ticket && TICKET_FLAGS.contains(&key_of(flag));
-            let grammar = if has_ticket { allow_tickets(grammar) } else { grammar };
+            let grammar = if has_ticket { allow_any_join_value(grammar) } else { grammar };
             let whole = parse(&line, grammar, name, is_filled_in).map_err(wrong)?;
             if has_ticket {
                 check_fetched_certificates(&whole).map_err(wrong)?;
@@ -163,7 +166,7 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
         return worker::check(&args).map_err(|failure| failure.message);
     }
     let args = NodeArgs::from_arg_matches(found).map_err(without_usage)?;
-    node::check_access(&args)?;
+    node::check_auth_options(&args)?;
     args.equipment.validation_error(args.slots).map_or(Ok(()), Err)?;
     let config = node::config(args);
     config.check()?;
@@ -174,7 +177,8 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
 /// Loads the certificates as a starting node would. If `id` is `None`, the id is taken from the
 /// certificate.
 fn check_certificates(dir: &Path, id: Option<NodeId>) -> Result<(), String> {
-    Tls::load(dir, id.or_else(|| node_in_dir(dir)).unwrap_or_default(), OrPlain::Here).map(drop)
+    Tls::load(dir, id.or_else(|| node_id_from_certificate(dir)).unwrap_or_default(), OrPlain::Here)
+        .map(drop)
 }
 
 /// Checks the certificates that an earlier start fetched with a ticket. Missing certificates are

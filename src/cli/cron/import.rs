@@ -32,7 +32,7 @@ use crate::format::{new_job, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::{Tags, on_failure_error};
+use crate::jobs::options::{Tags, invalid_failure_command_error};
 use crate::phrases::NO_MAIL;
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::{CronName, JobId, Millis, QueueName, Tag};
@@ -75,7 +75,7 @@ pub(crate) struct ImportOptions {
 pub(crate) struct ImportFlags {
     /// Run this command when a cron fails or stalls, unless its `# options:` name another.
     #[arg(id = "on-failure", long = "on-failure")]
-    #[arg(value_name = "SHELL_COMMAND", value_parser = failure_command)]
+    #[arg(value_name = "SHELL_COMMAND", value_parser = parse_on_failure_command)]
     on_failure: Option<String>,
 }
 
@@ -121,8 +121,8 @@ pub struct FileArgs {
     pub tags: Vec<Tag>,
 }
 
-fn failure_command(text: &str) -> Result<String, String> {
-    on_failure_error(text).map_or_else(|| Ok(text.into()), Err)
+fn parse_on_failure_command(text: &str) -> Result<String, String> {
+    invalid_failure_command_error(text).map_or_else(|| Ok(text.into()), Err)
 }
 
 /// Options of `cron apply`.
@@ -270,7 +270,7 @@ fn parse(
         path == Path::new("/etc/crontab") || path.parent() == Some(Path::new("/etc/cron.d"))
     };
     let users = args.user_column.or(paths.iter().any(is_of_system).then_some(true));
-    let users = users.map_or(UserColumn::Unknown(&is_program), UserColumn::Known);
+    let users = users.map_or(UserColumn::Unknown(&is_program_on_path), UserColumn::Known);
     let is_in_cron_d =
         paths.iter().any(|path| path.parent().is_some_and(|dir| dir.ends_with("cron.d")));
     let flags = SpecifiedSettings {
@@ -439,7 +439,7 @@ impl<'a> Plan<'a> {
             body: Body::Command(entry.command.to_vec()),
             options,
         };
-        first_slot(&cron)?;
+        first_fire_time(&cron)?;
         new_job::fault(&cron.body).or_else(|| cron.fault()).map_or(Ok(cron), Err)
     }
 
@@ -529,7 +529,7 @@ impl<'a> Plan<'a> {
         match action {
             Action::Keep(cron) => Ok(self.crons.get(&cron.name).and_then(|known| known.next_ms)),
             Action::Add(cron) | Action::Replace(cron) if self.args.dry_run => {
-                Ok(first_slot(cron).ok())
+                Ok(first_fire_time(cron).ok())
             }
             Action::Add(cron) | Action::Replace(cron) => {
                 let placing = Placing {
@@ -618,7 +618,7 @@ impl Step {
     }
 }
 
-fn first_slot(cron: &NewCron) -> Result<Millis, String> {
+fn first_fire_time(cron: &NewCron) -> Result<Millis, String> {
     let NewCron { spec, tz, .. } = cron;
     let zone = Zones::built_in().zone(tz).ok_or_else(|| {
         format!("unknown time zone `{tz}`: expected a name such as Europe/Berlin")
@@ -646,7 +646,8 @@ fn describe_previous(cron: &CronView) -> String {
         _ => format!("a payload for queue {}", cron.queue),
     };
     let mut text = format!("it was: '{}'  {what}", cron.spec);
-    if let Some(options) = cron.options.as_deref().and_then(options_comment::describe) {
+    if let Some(options) = cron.options.as_deref().and_then(options_comment::format_options_as_json)
+    {
         text.push_str(&format!("  with {options}"));
     }
     if cron.paused_ms.is_some() {
@@ -664,7 +665,7 @@ fn format_names(names: &[CronName]) -> String {
     }
 }
 
-fn is_program(name: &str) -> bool {
+fn is_program_on_path(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }

@@ -58,7 +58,7 @@ impl Similarity {
         match self {
             Self::CommandAndSchedule => (command.text, Some(spec)),
             Self::Command => (command.text, None),
-            Self::Edit => (command.path, command.operand()),
+            Self::Edit => (command.path, command.first_operand()),
             Self::Program => (command.program, None),
         }
     }
@@ -95,7 +95,7 @@ pub(in crate::cli) fn match_lines(
     }
     let pairings: Vec<_> = groups
         .into_values()
-        .flat_map(|(lines, crons)| pair_group(lines, crons, likeness))
+        .flat_map(|(lines, crons)| pair_lines_with_crons(lines, crons, likeness))
         .map(|(index, cron, doubt)| (index, cron.name.clone(), cron.spec.clone(), doubt))
         .collect();
     let mut rescheduled = Vec::new();
@@ -132,7 +132,7 @@ pub(super) fn flag_ambiguous_matches(
     for &cron in crons.iter().filter(|cron| rescheduled.contains(&cron.name)) {
         let Some(command) = shell_command(cron) else { continue };
         let is_edit = |other: &ShellCommand<'_>| {
-            other.program == command.program && other.is_edit_of(&command)
+            other.program == command.program && other.differs_by_added_words(&command)
         };
         let has_rival = lines.iter().any(|line| {
             line.entry.name.is_none() && line.entry.spec == cron.spec && is_edit(&line.command())
@@ -161,7 +161,7 @@ pub(super) fn flag_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&Cr
 }
 
 /// Pairs lines with crons that have the same key. The closest matches are paired first.
-fn pair_group<'a>(
+fn pair_lines_with_crons<'a>(
     mut lines: Vec<Candidate<'a>>,
     mut crons: Vec<ShellCron<'a>>,
     likeness: Similarity,
@@ -206,7 +206,7 @@ fn distance(
     (cron, known): &ShellCron<'_>,
     likeness: Similarity,
 ) -> Option<Distance> {
-    if likeness == Similarity::Edit && !command.is_edit_of(known) {
+    if likeness == Similarity::Edit && !command.differs_by_added_words(known) {
         return None;
     }
     let Entry { spec, zone, setup, .. } = &line.entry;

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::cli::cron::import::{ApplyOptions, ImportOptions};
 use crate::cli::submit;
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
@@ -105,7 +105,7 @@ pub(crate) enum CronCommand {
 const UNSUPPORTED_OPTIONS: [&str; 4] = ["at", "after", "after_failed", "in_batch"];
 
 /// Hides the job options that a cron rejects, and shows the one that only a cron accepts.
-fn show_cron_options(arg: Arg) -> Arg {
+fn set_cron_option_visibility(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "on_failure" => arg.hide(false),
         id if UNSUPPORTED_OPTIONS.contains(&id) => arg.hide(true),
@@ -117,7 +117,7 @@ fn show_cron_options(arg: Arg) -> Arg {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = ADD_HELP, override_usage = "raftq cron add NAME SPEC [OPTIONS] -- CMD [ARG]...\n       \
     raftq cron add NAME SPEC [OPTIONS] --payload TEXT|@FILE|-")]
-#[command(mut_args(show_cron_options))]
+#[command(mut_args(set_cron_option_visibility))]
 pub struct AddArgs {
     /// The cron's name.
     #[arg(value_name = "NAME")]
@@ -204,7 +204,7 @@ pub(crate) fn execute(verb: &CronCommand, session: &Session, out: &mut Out) -> O
 
 fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
-    let asked = resolve(args.options.clone(), args.payload.is_none());
+    let asked = resolve_local_references(args.options.clone(), args.payload.is_none());
     let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
     let body = body(args)?;
     let cron = NewCron {
@@ -253,7 +253,9 @@ fn print_schedule_notes(args: &AddArgs, next: Option<Millis>, session: &Session)
         ));
     } else if !session.json() {
         narrate(&format!("raftq: {} fires next on", quote(&args.spec)));
-        next_slots(&args.spec, tz, next).iter().for_each(|slot| narrate(&format!("  {slot}")));
+        upcoming_fire_times(&args.spec, tz, next)
+            .iter()
+            .for_each(|slot| narrate(&format!("  {slot}")));
     }
     if args.tz.is_none()
         && matches!(Spec::parse(&args.spec), Ok(Spec::Fields(_)))
@@ -274,7 +276,7 @@ fn print_schedule_notes(args: &AddArgs, next: Option<Millis>, session: &Session)
     }
 }
 
-fn next_slots(spec: &str, tz: &str, next: Option<Millis>) -> Vec<String> {
+fn upcoming_fire_times(spec: &str, tz: &str, next: Option<Millis>) -> Vec<String> {
     let here = times::local_zone().ok();
     let slots = schedule::slots(spec, tz, next).into_iter();
     slots.map(|slot| schedule::on_both_clocks(slot, tz, here.as_ref())).collect()
@@ -377,14 +379,14 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("source", or_nothing(cron.source.as_ref())),
         ("paused", time(cron.paused_ms)),
         ("next", time(cron.next_ms)),
-        ("slots", next_slots(&cron.spec, &cron.tz, cron.next_ms).join("; ")),
+        ("slots", upcoming_fire_times(&cron.spec, &cron.tz, cron.next_ms).join("; ")),
         ("last slot", time(cron.last_slot_ms)),
         ("last job", cron.last_job.map(|id| id.to_string()).unwrap_or_default()),
         ("outcome", cron.last_outcome().map(outcome).unwrap_or_default()),
         ("succeeded", time(cron.last_success_ms())),
         ("stalled", cron.stalled_since_ms().map(stall).unwrap_or_default()),
         ("on-failure", cron.on_failure_outcome().map(outcome).unwrap_or_default()),
-        ("on-failure", cron.pending_on_failure().map(pending).unwrap_or_default()),
+        ("on-failure", cron.pending_failure_command().map(pending).unwrap_or_default()),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),

@@ -112,7 +112,7 @@ impl SpecifiedSettings {
 }
 
 /// Formats a cron's options as JSON. Options that have their own crontab syntax are omitted.
-pub(in crate::cli) fn describe(options: &Options) -> Option<String> {
+pub(in crate::cli) fn format_options_as_json(options: &Options) -> Option<String> {
     let whole = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
     let setup = Setup { chdir: None, env: BTreeMap::new(), stdin: None, ..whole }.shared();
     let options = Options::shared(Options { setup, ..options.clone() })?;
@@ -142,13 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comment_output_paths_merge_with_the_line_setup() {
+    fn output_paths_from_a_comment_merge_with_the_crontab_line() {
         let stated = SpecifiedSettings::parse("--stdout /log/out --stderr /log/err").unwrap();
         let line = Setup { chdir: Some("/srv/app".into()), ..Setup::default() };
         let options = stated.settings(&line, None).options.unwrap();
         let (stdout_path, stderr_path) = (Some("/log/out".into()), Some("/log/err".into()));
         assert_eq!(options.setup.as_deref(), Some(&Setup { stdout_path, stderr_path, ..line }));
-        let text = describe(&options).unwrap();
+        let text = format_options_as_json(&options).unwrap();
         assert!(text.contains("/log/out") && !text.contains("/srv/app"), "{text}");
     }
 }

@@ -63,14 +63,14 @@ impl<'a> ShellCommand<'a> {
     }
 
     /// Returns the first argument, unless it is an option, a redirection or an operator.
-    pub(super) fn operand(&self) -> Option<&'a str> {
+    pub(super) fn first_operand(&self) -> Option<&'a str> {
         let first = self.arguments.first().copied();
         first.filter(|word| !word.starts_with('-') && !ends_arguments(word))
     }
 
     /// Returns whether one command is the other with words added. The words before the program and
     /// the arguments are compared separately.
-    pub(super) fn is_edit_of(&self, other: &Self) -> bool {
+    pub(super) fn differs_by_added_words(&self, other: &Self) -> bool {
         let is_nested = |one: &[&str], other: &[&str]| {
             let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
             let mut long = long.iter();

@@ -3,7 +3,7 @@
 use crate::cli::support::exit::narrate;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
-use crate::format::shapes::workflow::format_stale;
+use crate::format::shapes::workflow::format_stale_input_notice;
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
 use crate::tasks::block_on;
@@ -22,7 +22,7 @@ pub(super) fn explain_blocked(retried: &[JobId], session: &Session) {
     for &id in retried.iter().take(EXPLAINED_MAX) {
         // Ignore errors here, because the retry itself has succeeded.
         let Ok(why) = ReadArgs::default().explain(id, session) else { return };
-        if let Some(reason) = why.reasons.iter().find(|reason| reason.needs_retry()) {
+        if let Some(reason) = why.reasons.iter().find(|reason| reason.awaits_retry_of_other_job()) {
             narrate(&format!("raftq: job {id}: {}", why.sentence(reason)));
         }
     }
@@ -34,8 +34,8 @@ pub(in crate::cli) fn report_stale_results(retried: &[JobId], session: &Session)
     if !client.has_seen_level(Level::PLACEMENT) {
         return Vec::new();
     }
-    let stale = block_on(client.stale_results(retried));
-    if let Some(text) = format_stale(&stale) {
+    let stale = block_on(client.jobs_with_stale_inputs(retried));
+    if let Some(text) = format_stale_input_notice(&stale) {
         narrate(&format!("raftq: {text}. Completed jobs do not run again: submit new ones"));
     }
     stale

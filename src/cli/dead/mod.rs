@@ -217,7 +217,7 @@ impl Operation<'_> {
         if self != Self::Purge {
             let count = format_job_count(elements.of_array(array.id).len() as u64);
             narrate(&format!("raftq: array {}: retried {count}", array.id));
-            advice::report_unretried(array.id, session);
+            advice::report_jobs_left_failed(array.id, session);
         } else if members.failed > 0 {
             advice::suggest_for_elements(array, Status::Failed, "dead purge", session);
         } else if members.cancelled > 0 {
@@ -233,16 +233,16 @@ impl Operation<'_> {
     /// Returns whether the operation applies to a job in this status. For a pending job, the
     /// cluster decides.
     fn applies_to(self, status: Status) -> bool {
-        status == Status::Failed || status == Status::Pending && self.ignores_after()
+        status == Status::Failed || status == Status::Pending && self.ignores_prerequisites()
     }
 
-    fn ignores_after(self) -> bool {
+    fn ignores_prerequisites(self) -> bool {
         matches!(self, Self::Retry(mode, _) if mode.ignores_after)
     }
 
     /// Returns whether the jobs wait for their prerequisites again.
-    fn keeps_order(self) -> bool {
-        self != Self::Purge && !self.ignores_after()
+    fn waits_for_prerequisites(self) -> bool {
+        self != Self::Purge && !self.ignores_prerequisites()
     }
 
     /// Returns how many jobs are changed at once. A retry is one operation. A purge starts no job
@@ -424,7 +424,7 @@ fn apply_to_ids(
                 }
                 arrays.extend(members.map(|_| job.clone()));
                 picked.push(job.id);
-                if deed.keeps_order() && dependents::options(&job).is_tied() {
+                if deed.waits_for_prerequisites() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
                 }
                 outlines.push(Outline::from_job(job));
@@ -475,7 +475,11 @@ struct CountShape {
 fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut dead = list_all_dead(args, session)?;
     let is_purge = deed == Operation::Purge;
-    let skipped = if is_purge { BTreeMap::new() } else { prepare_retry(deed, &mut dead, session)? };
+    let skipped = if is_purge {
+        BTreeMap::new()
+    } else {
+        exclude_unretryable_jobs(deed, &mut dead, session)?
+    };
     // The failed elements of an array are listed too, and their retry extends to the array.
     dead.retain(|it| is_purge || it.job.options().array_size().is_none());
     let total = (dead.len() + skipped.len()) as u64;
@@ -527,8 +531,10 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
         progress.show(&format!("{done} of {} {}", format_job_count(total), deed.success_text()));
     }
     drop(progress);
-    let tied =
-        dead.iter().map(|it| &it.job).filter(|job| deed.keeps_order() && job.options().is_tied());
+    let tied = dead
+        .iter()
+        .map(|it| &it.job)
+        .filter(|job| deed.waits_for_prerequisites() && job.options().is_tied());
     dependents::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
     let stale = StaleShape::new(&deed.report(&changed, session));
     if session.json() {
@@ -546,17 +552,17 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
 
 /// Removes the jobs that must not be retried. Returns those that would block an ordered group, each
 /// with an explanation.
-fn prepare_retry(
+fn exclude_unretryable_jobs(
     deed: Operation<'_>,
     dead: &mut Vec<FailedJob>,
     session: &Session,
 ) -> Result<BTreeMap<JobId, String>, Failure> {
     let remove_blocked = |dead: &mut Vec<FailedJob>| -> Result<_, Failure> {
-        if deed.ignores_after() {
+        if deed.ignores_prerequisites() {
             return Ok(BTreeMap::new());
         }
         let jobs: Vec<_> = dead.iter().map(|it| it.job.clone()).collect();
-        let blocked = session.blocked_retries(&jobs)?;
+        let blocked = session.retries_blocking_groups(&jobs)?;
         dead.retain(|it| !blocked.contains_key(&it.job.id));
         Ok(blocked)
     };

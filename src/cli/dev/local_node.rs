@@ -69,7 +69,11 @@ impl LocalNode {
     }
 
     /// Fails if the child that has exited is the node.
-    pub(super) fn check_exit(&mut self, pid: Pid, status: WaitStatus) -> Result<(), Failure> {
+    pub(super) fn fail_if_node_exited(
+        &mut self,
+        pid: Pid,
+        status: WaitStatus,
+    ) -> Result<(), Failure> {
         if Some(pid) != self.pid() {
             return Ok(());
         }
@@ -89,7 +93,7 @@ impl LocalNode {
         let deadline = Deadline::after(Some(timeout));
         while !deadline.has_passed() {
             match children.next(Deadline::after(Some(POLL_INTERVAL))) {
-                Some(Event::Exited(pid, status)) => self.check_exit(pid, status)?,
+                Some(Event::Exited(pid, status)) => self.fail_if_node_exited(pid, status)?,
                 Some(Event::Signalled { signal, .. }) => return Ok(Some(signal)),
                 None if self.is_ready() => return Ok(None),
                 None => {}

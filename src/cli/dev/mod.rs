@@ -201,7 +201,7 @@ fn supervise(
             (Some(Event::Exited(pid, status)), _) if Some(pid) == command => {
                 return Ok(exit_code(status));
             }
-            (Some(Event::Exited(pid, status)), _) => node.check_exit(pid, status)?,
+            (Some(Event::Exited(pid, status)), _) => node.fail_if_node_exited(pid, status)?,
             (Some(Event::Signalled { .. }), None) => return Ok(Exit::Ok.code()),
             (Some(Event::Signalled { signal, is_from_terminal: false }), Some(pid)) => {
                 send_signal(pid, signal);

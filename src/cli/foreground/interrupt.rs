@@ -36,7 +36,7 @@ pub(super) struct Interrupt {
 impl Interrupt {
     /// Cancels the job at the first signal. The main thread then has `patience` to print what the
     /// command says as it stops. A second signal ends that wait.
-    pub(super) fn watch(
+    pub(super) fn cancel_job_on_signal(
         id: JobId,
         patience: Duration,
         session: &Session,

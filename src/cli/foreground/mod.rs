@@ -11,7 +11,7 @@ use signal_hook::consts::{SIGKILL, SIGPIPE};
 
 use crate::cli::foreground::interrupt::Interrupt;
 use crate::cli::foreground::stream::{OutputStreamer, Streamed};
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::{self, here};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
@@ -109,7 +109,7 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     let deadline = Deadline::after(session.limit());
     let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
     let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIMEOUT);
-    let interrupt = Interrupt::watch(id, patience, session)?;
+    let interrupt = Interrupt::cancel_job_on_signal(id, patience, session)?;
     let submitted = submit_leased(job, kill_after_ms, session).map_err(|failure| {
         let hint = format!("The job may run. To stop it: {} cancel {id}", session.program());
         if failure.exit == Exit::Unknown { failure.hint(hint) } else { failure }
@@ -153,7 +153,9 @@ fn build_job(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
     if options.retries.is_none_or(|times| times.0 == 0) && !is_ok {
         options.final_codes.get_or_insert_default().push(ExitCodes([try_later].into()));
     }
-    let options = resolve(options, true).and_then(|it| it.options()).map_err(Failure::usage)?;
+    let options = resolve_local_references(options, true)
+        .and_then(|it| it.options())
+        .map_err(Failure::usage)?;
     let id = args.id.unwrap_or_else(Session::new_id);
     Ok(NewJob { id, queue: args.queue.clone(), body, options })
 }

@@ -15,7 +15,7 @@ use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
 use crate::phrases::UNSTARTED;
 use crate::types::{Fence, JobId};
-use crate::worker::emptied_files::is_stdout_emptied;
+use crate::worker::emptied_files::has_stdout_emptied_notice;
 
 /// While there is no output, the time between reads grows from the first of these values to the
 /// second. The job's end is seen at once regardless.
@@ -59,7 +59,7 @@ struct Printed {
 impl Printed {
     fn write(&mut self, stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
         self.has_stdout |= stream == Stream::Stdout && !bytes.is_empty();
-        self.has_emptied_notice |= stream == Stream::Stderr && is_stdout_emptied(bytes);
+        self.has_emptied_notice |= stream == Stream::Stderr && has_stdout_emptied_notice(bytes);
         whole_output::write(stream, bytes, out)
     }
 }
@@ -106,7 +106,7 @@ impl<'a> OutputStreamer<'a> {
                 // The response to a wait omits the earlier attempts.
                 let whole =
                     self.session.get_within(self.id, self.deadline.left_at_most(REQUEST_TIME));
-                self.advance_to(fence, whole.as_ref().unwrap_or(&job))?;
+                self.print_attempts_before(fence, whole.as_ref().unwrap_or(&job))?;
             }
             if job.status.is_final() {
                 self.print_rest(&job)?;
@@ -150,7 +150,7 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Prints the attempts before `latest`, including those that came and went between two polls.
-    fn advance_to(&mut self, latest: Fence, job: &JobView) -> Result<(), Failure> {
+    fn print_attempts_before(&mut self, latest: Fence, job: &JobView) -> Result<(), Failure> {
         let current = self.fence();
         if self.position.is_some() {
             self.end_attempt(job)?;
@@ -258,7 +258,7 @@ impl<'a> OutputStreamer<'a> {
         let write = |stream, bytes: &[u8]| {
             self.printed.write(stream, bytes, self.out).and_then(|()| self.out.flush())
         };
-        match whole_output::copy(job, &mut position, self.session, write) {
+        match whole_output::for_each_output_chunk(job, &mut position, self.session, write) {
             Ok(()) => Ok(()),
             Err(CopyError::Write(failure)) => Err(failure),
             Err(CopyError::Incomplete(why)) => {

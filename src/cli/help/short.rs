@@ -190,7 +190,7 @@ pub(super) fn shorten(command: Command, path: &str) -> Command {
     let Some(short) = SHORT_HELPS.iter().find(|it| it.paths.contains(&path)) else {
         return command;
     };
-    let command = command.mut_args(|arg| summarize(arg, short.flags));
+    let command = command.mut_args(|arg| shorten_arg_help(arg, short.flags));
     let others =
         command.get_arguments().filter(|it| it.is_hide_short_help_set() && !it.is_hide_set());
     let others: Vec<&str> = others.filter_map(Arg::get_long).collect();
@@ -200,7 +200,7 @@ pub(super) fn shorten(command: Command, path: &str) -> Command {
     command.after_long_help(whole).after_help(format!("{}\n\n{footer}", short.examples))
 }
 
-fn summarize(arg: Arg, flags: &[Flag]) -> Arg {
+fn shorten_arg_help(arg: Arg, flags: &[Flag]) -> Arg {
     let Some(long) = arg.get_long() else { return arg };
     let Some((_, summary)) = flags.iter().find(|(name, _)| *name == long) else {
         return arg.hide_short_help(true);

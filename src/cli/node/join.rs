@@ -19,7 +19,7 @@ use crate::client::http::one_request;
 use crate::format::ticket::{Asked, BEGINNING, Given, Ticket, digits};
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::certificates;
-use crate::transport::inspection::expiries_at;
+use crate::transport::inspection::fetch_node_cert_expiries;
 use crate::transport::tls::{Connector, first_certificate};
 use crate::types::NodeId;
 use crate::worker::hung_paths;
@@ -56,7 +56,9 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let (tickets, mut addrs): (Vec<_>, Vec<_>) = values.into_iter().partition(|it| is_ticket(it));
     let Some(ticket) = tickets.last() else { return Ok(args) };
     let ticket = match ticket.strip_prefix('@') {
-        Some(file) => hung_paths::required("the ticket", Path::new(file), || read_ticket(ticket))?,
+        Some(file) => {
+            hung_paths::run_and_warn_if_slow("the ticket", Path::new(file), || read_ticket(ticket))?
+        }
         None => read_ticket(ticket)?,
     };
     let own = ticket.own_address().ok_or_else(|| Failure::usage("the ticket has no address"))?;
@@ -84,13 +86,13 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         beside.push("-tls");
         let tls = given("--tls").unwrap_or(beside);
         let (data, tls_dir) = (Path::new(&data), Path::new(&tls));
-        hung_paths::await_response("--data", data);
-        hung_paths::await_response("--tls", tls_dir);
+        hung_paths::wait_for_file_system("--data", data);
+        hung_paths::wait_for_file_system("--tls", tls_dir);
         if !tls_dir.join(CERTIFICATE).exists() {
             let settings = setting(KNOWN).unwrap_or_default();
-            let save_settings = redeem(&ticket, tls_dir)?;
-            hung_paths::optional("the setting", &settings, save_settings);
-            announce(&ticket, tls_dir);
+            let save_settings = redeem_join_ticket(&ticket, tls_dir)?;
+            hung_paths::run_with_path_timeout("the setting", &settings, save_settings);
+            announce_certificate(&ticket, tls_dir);
         }
         // If `--peers` is given explicitly, a bootstrap node takes its address from that list.
         if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
@@ -159,26 +161,29 @@ pub(in crate::cli) fn read_ticket(text: &str) -> Result<Ticket, Failure> {
 
 /// Gets a certificate for the node's directory and for the user's settings.
 pub(in crate::cli) fn fetch_certificate(ticket: &Ticket, dir: &Path) -> Result<(), Failure> {
-    let save_settings = redeem(ticket, dir)?;
+    let save_settings = redeem_join_ticket(ticket, dir)?;
     save_settings();
-    announce(ticket, dir);
+    announce_certificate(ticket, dir);
     Ok(())
 }
 
-fn announce(ticket: &Ticket, dir: &Path) {
+fn announce_certificate(ticket: &Ticket, dir: &Path) {
     narrate(&format!("raftq: node {} has its certificate, in {}", ticket.node, dir.display()));
 }
 
 /// Requests a certificate, and saves it with a locally generated private key. Returns a function
 /// that also saves both in the user's settings.
-fn redeem(ticket: &Ticket, dir: &Path) -> Result<impl FnOnce() + Clone + Send + use<>, Failure> {
+fn redeem_join_ticket(
+    ticket: &Ticket,
+    dir: &Path,
+) -> Result<impl FnOnce() + Clone + Send + use<>, Failure> {
     // Fail before the ticket is used up.
     make_dir(dir)?;
     let (request, key) = certificates::request().map_err(Failure::other)?;
     let asked = Asked { secret: digits(&ticket.secret), request };
     let body = serde_json::to_string(&asked).map_err(|error| Failure::other(error.to_string()))?;
     let tls = Connector::pinned(&ticket.authority).map_err(Failure::other)?;
-    await_reload(&ticket.at, &tls);
+    await_certificate_reload(&ticket.at, &tls);
     let answered = one_request::ask(&ticket.at, "/join", Some(&body), Some(&tls), REQUEST_TIMEOUT);
     let answer = match answered {
         Ok((200, answer)) => answer,
@@ -224,9 +229,9 @@ fn redeem(ticket: &Ticket, dir: &Path) -> Result<impl FnOnce() + Clone + Send + 
 
 /// Waits until `tls` accepts the certificate of the node at `addr`. Stops early if the node is
 /// down.
-fn await_reload(addr: &str, tls: &Connector) {
+fn await_certificate_reload(addr: &str, tls: &Connector) {
     let deadline = Deadline::after(Some(RELOAD_TIMEOUT));
-    let is_up = || expiries_at(&[addr], RELOAD_TIMEOUT).iter().any(Option::is_some);
+    let is_up = || fetch_node_cert_expiries(&[addr], RELOAD_TIMEOUT).iter().any(Option::is_some);
     let is_rejected =
         || one_request::ask(addr, "/healthz", None, Some(tls), REQUEST_TIMEOUT).is_err();
     while !deadline.has_passed() && is_up() && is_rejected() {

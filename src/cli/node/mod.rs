@@ -328,7 +328,7 @@ pub fn config(args: NodeArgs) -> Config {
 }
 
 /// Rejects contradictory authentication options.
-pub(in crate::cli) fn check_access(args: &NodeArgs) -> Result<(), String> {
+pub(in crate::cli) fn check_auth_options(args: &NodeArgs) -> Result<(), String> {
     if args.require_token && args.trust_local {
         return Err(
             "--trust-local contradicts --require-token: remove one of them. The container \
@@ -340,14 +340,14 @@ pub(in crate::cli) fn check_access(args: &NodeArgs) -> Result<(), String> {
         let peers = args.peers.iter().flat_map(|peers| &peers.0).map(|(_, addr)| addr);
         let own = args.advertise.as_ref().unwrap_or(&args.listen);
         let joined = args.join.iter().flat_map(|addrs| addrs.0.iter().chain([own]));
-        check_one_host(peers.chain(joined).map(String::as_str))?;
+        check_local_peer_auth(peers.chain(joined).map(String::as_str))?;
     }
     Ok(())
 }
 
 /// Checks that nodes at these addresses can authenticate each other without certificates under
 /// `--require-token`. They can only if they share a host.
-fn check_one_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+fn check_local_peer_auth<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
     let mut hosts = addrs.into_iter().map(|addr| {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _port)| host);
         let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -365,7 +365,7 @@ fn check_one_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), St
 /// Runs a node until it stops, and returns the exit code. Fails if the options are invalid. Also
 /// fails after a timeout waiting for the listen address or a directory.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
-    check_access(&args).map_err(Failure::usage)?;
+    check_auth_options(&args).map_err(Failure::usage)?;
     args.equipment.validation_error(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
     let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
     let equipment = args.equipment.clone();

@@ -40,8 +40,11 @@ impl PeersEntry {
     }
 
     /// Returns whether this entry is a better address than `other`.
-    fn replaces(&self, other: &str, listen: &str) -> bool {
-        match (leads_here(&self.addr, listen), leads_here(other, listen)) {
+    fn is_better_address_than(&self, other: &str, listen: &str) -> bool {
+        match (
+            is_local_and_reaches_listener(&self.addr, listen),
+            is_local_and_reaches_listener(other, listen),
+        ) {
             (true, false) => true,
             (false, true) => false,
             (true, true) | (false, false) => !self.is_initial,
@@ -61,7 +64,7 @@ pub(super) fn advertised_address(
     let has_started = data.join(identity::NAME).exists();
     let first_if_changed = |record: &str, value: &str| {
         let record = tls.join(record);
-        let first = read_record(&record, ticket_addr).filter(|_| has_started);
+        let first = read_recorded_address(&record, ticket_addr).filter(|_| has_started);
         if first.is_none() {
             // If the directory is read-only, the user must pass `--advertise` after moving the
             // node. The warning below explains this.
@@ -73,7 +76,8 @@ pub(super) fn advertised_address(
     let moved = moved.map(|first| address_after_move(ticket_addr, &first, listen));
     let first_entry = first_if_changed(ENTRY_RECORD, entry.as_ref().map_or("", |it| &it.addr));
     let entry = entry.filter(|_| first_entry.is_some());
-    let entry = entry.filter(|it| it.replaces(moved.as_deref().unwrap_or(ticket_addr), listen));
+    let entry = entry
+        .filter(|it| it.is_better_address_than(moved.as_deref().unwrap_or(ticket_addr), listen));
     if let Some(addr) = entry.map(|it| it.addr).or(moved) {
         return addr;
     }
@@ -88,7 +92,7 @@ pub(super) fn advertised_address(
 }
 
 /// Returns the recorded address. A record for a different ticket address is ignored.
-fn read_record(path: &Path, ticket_addr: &str) -> Option<String> {
+fn read_recorded_address(path: &Path, ticket_addr: &str) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     let (addr, listen) = text.strip_suffix('\n')?.split_once(' ')?;
     (addr == ticket_addr).then(|| listen.to_owned())
@@ -108,7 +112,7 @@ fn address_after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> St
 }
 
 /// Returns whether `addr` belongs to this host, and reaches `listen` directly.
-fn leads_here(addr: &str, listen: &str) -> bool {
+fn is_local_and_reaches_listener(addr: &str, listen: &str) -> bool {
     let is_local = |found: SocketAddr| UdpSocket::bind((found.ip(), 0)).is_ok();
     can_reach(addr, listen) == Some(true)
         && addr.to_socket_addrs().is_ok_and(|mut all| all.any(is_local))
@@ -133,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_changed_peers_entry_is_a_move() {
+    fn ticket_address_is_replaced_only_when_the_peers_entry_changes() {
         let dir = std::env::temp_dir().join(format!("raftq-ticket-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let (nat, private, moved) = ("192.0.2.1:7101", "127.0.0.1:7101", "127.0.0.2:7101");
@@ -152,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_entry_wins_unless_it_is_outdated() {
+    fn peers_entry_overrides_the_ticket_address_unless_outdated() {
         // No host has an address of 192.0.2.0/24 (RFC 5737).
         let (here, gone, nat) = ("127.0.0.1:7101", "192.0.2.1:7101", "192.0.2.2:7101");
         for (entry, is_initial, ticket, listen, wins) in [
@@ -165,7 +169,11 @@ mod tests {
             (gone, true, nat, "0.0.0.0:7101", false),
         ] {
             let peers = PeersEntry { addr: entry.into(), is_initial };
-            assert_eq!(peers.replaces(ticket, listen), wins, "{entry}, {ticket}, {listen}");
+            assert_eq!(
+                peers.is_better_address_than(ticket, listen),
+                wins,
+                "{entry}, {ticket}, {listen}"
+            );
         }
     }
 }

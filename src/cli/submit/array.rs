@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::cli::jobs::{self, WaitArgs};
 use crate::cli::submit::array_args::{ArrayArgs, input_error};
 use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::Placement;
 use crate::cli::submit::template::Template;
@@ -81,7 +81,8 @@ impl Plan {
             unique_for: None,
             unique_until: None,
             in_batch: Some(id.into()),
-            ..resolve(args.options.clone(), is_stdin_free).map_err(Failure::usage)?
+            ..resolve_local_references(args.options.clone(), is_stdin_free)
+                .map_err(Failure::usage)?
         };
         let queue = args.queue.clone();
         Ok(Self { id, queue, body, template, defaults, values: array.element_values()? })
@@ -111,7 +112,7 @@ impl Plan {
         line: &str,
         defaults: &JobOptions,
     ) -> Result<NewJob, String> {
-        let mut asked = resolve(self.template.fill(&[index, line])?, false)?;
+        let mut asked = resolve_local_references(self.template.fill(&[index, line])?, false)?;
         asked.meta.get_or_insert_default().push(MetaEntry::new(INDEX.into(), index.into())?);
         new_job::job(asked, id, &self.queue, defaults)
     }
@@ -138,7 +139,7 @@ impl Plan {
         let earlier = first.as_ref().map(|first| &setup_from_options(first.options.as_deref()).env);
         if setup_from_options(existing.options.as_deref()).array_digest == Some(digest) {
             if let Some(earlier) = earlier {
-                self.report_changed_variables(earlier)?;
+                self.report_changed_env_vars(earlier)?;
             }
             return Ok(digest);
         }
@@ -150,7 +151,7 @@ impl Plan {
     }
 
     /// Names the variables in which the first element now differs from the accepted one.
-    fn report_changed_variables(&self, earlier: &Variables) -> Result<(), Failure> {
+    fn report_changed_env_vars(&self, earlier: &Variables) -> Result<(), Failure> {
         let Some(first) = self.elements(0).next().transpose()? else { return Ok(()) };
         let now = &setup_from_options(first.options.as_deref()).env;
         let names = earlier.keys().chain(now.keys()).map(String::as_str);
@@ -305,7 +306,7 @@ fn send(
     }
     if !array.created {
         // An array that was purged has finished.
-        sent = submitted_count(id, session).map_err(unfinished)?.unwrap_or(total);
+        sent = accepted_element_count(id, session).map_err(unfinished)?.unwrap_or(total);
     }
     if sent < total && io::stderr().is_terminal() {
         narrate(&format!("raftq: submitting array {id}; if interrupted, repeat with this --id"));
@@ -321,7 +322,7 @@ fn send(
     count.into_iter().for_each(|count| count.end(sent, 0));
     // Elements of a purged array with this id are accepted as repeats, but do not join this one.
     if args.id.is_some()
-        && submitted_count(id, session).map_err(unfinished)?.is_some_and(|it| it < total)
+        && accepted_element_count(id, session).map_err(unfinished)?.is_some_and(|it| it < total)
     {
         return Err(Failure::other(format!(
             "array {id} is incomplete, because elements of an earlier array with this id still \
@@ -332,7 +333,7 @@ fn send(
 }
 
 /// Returns how many elements an array has accepted, or `None` if there is no such job.
-fn submitted_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
+fn accepted_element_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
     Ok(find_job(id, session)?.map(|job| job.members.map_or(0, |members| members.submitted())))
 }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::cli::jobs;
 use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::past_start_times::PastStartTimes;
 use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
 use crate::cli::submit::template::reject_placeholders;
@@ -65,8 +65,8 @@ pub(in crate::cli) fn run_with_placement(
     let mut input = Input::open(source)?;
     times::hold_now();
     // Validate the defaults here, to report an error once instead of for each line.
-    let mut options =
-        resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
+    let mut options = resolve_local_references(args.options.clone(), source != Path::new("-"))
+        .map_err(Failure::usage)?;
     if args.csv.is_some() {
         // Each row has its own paths.
         (options.stdout, options.stderr) = (None, None);
@@ -180,7 +180,7 @@ impl<'a> Sender<'a> {
         while let Some(item) =
             items.next_item().map_err(|failure| self.file_changed_error(&failure))?
         {
-            if self.is_full_for(&item) {
+            if self.must_flush_before(&item) {
                 self.send(out)?;
             }
             self.chunk_bytes = self.chunk_bytes.saturating_add(job_bytes_max(&item.job));
@@ -189,7 +189,7 @@ impl<'a> Sender<'a> {
         self.send(out)
     }
 
-    fn is_full_for(&self, item: &Item) -> bool {
+    fn must_flush_before(&self, item: &Item) -> bool {
         let bytes = self.chunk_bytes.saturating_add(job_bytes_max(&item.job));
         !self.chunk.is_empty() && (self.chunk.len() >= CHUNK_JOBS_MAX || bytes > CHUNK_BYTES_MAX)
     }
@@ -398,7 +398,7 @@ impl<'a> Sender<'a> {
     fn wait(&mut self, collector: &Collector, out: &mut Out) -> Outcome {
         let (mut shown, mut printed) = (0, Exit::Ok);
         let json = self.session.json();
-        let waited = jobs::show_all(collector, |id, result| {
+        let waited = jobs::show_collected_results(collector, |id, result| {
             let line = self.awaited.get(shown).map_or(0, |waited| waited.line);
             match result {
                 Ok(job) => {

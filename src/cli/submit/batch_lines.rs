@@ -5,7 +5,7 @@ use std::io::Read;
 use crate::cli::submit::csv_rows::Rows;
 use crate::cli::submit::json_objects;
 use crate::cli::submit::json_objects::Objects;
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
 use crate::cli::submit::shell_lines::Commands;
@@ -55,7 +55,7 @@ pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Optio
 }
 
 fn build_item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, String> {
-    let asked = resolve(asked, false)?;
+    let asked = resolve_local_references(asked, false)?;
     let wait = asked.wait.unwrap_or_default();
     let id = asked.id.unwrap_or_else(Session::new_id);
     let job = new_job::job(asked, id, &defaults.queue, &defaults.options)?;

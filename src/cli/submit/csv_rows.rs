@@ -97,7 +97,7 @@ impl Header {
                 Err(_) if fault.is_some() => continue,
                 cells => cells?,
             };
-            let (names, width) = (trim_cells(&cells), name_count(&cells));
+            let (names, width) = (trim_cells(&cells), count_possible_column_names(&cells));
             if fault.is_some() && width <= widest {
                 continue;
             }
@@ -109,7 +109,7 @@ impl Header {
                         parser,
                         may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
                         names,
-                        is_padded: is_padded(&cells),
+                        is_padded: has_space_after_separators(&cells),
                         line_after_titles: fault.map(|_| *line),
                         template,
                         read_ahead: VecDeque::new(),
@@ -145,12 +145,13 @@ impl Header {
             let Some(first) = next_nonblank_line(text, line)? else { break };
             let cells = read_row(&mut self.parser, first, text);
             if let Ok(cells) = &cells
-                && name_count(cells) > name_count(&self.names) && nonblank_width(cells) > width
+                && count_possible_column_names(cells) > count_possible_column_names(&self.names) && nonblank_width(cells) > width
                 // Below several names, a row that also ends in a separator is more likely data.
                 && (width == 1 || nonblank_width(cells) == cells.len())
                 && let Ok(template) = Template::new(pattern, &trim_cells(cells))
             {
-                (self.names, self.is_padded) = (trim_cells(cells), is_padded(cells));
+                (self.names, self.is_padded) =
+                    (trim_cells(cells), has_space_after_separators(cells));
                 (self.template, self.line_after_titles) = (template, Some(*line));
                 self.read_ahead.clear();
             } else if !cells.as_ref().is_ok_and(|cells| nonblank_width(cells) == 0) {
@@ -186,7 +187,7 @@ fn trim_cells(cells: &[String]) -> Vec<String> {
 }
 
 /// Counts the cells that could be column names.
-fn name_count(cells: &[String]) -> usize {
+fn count_possible_column_names(cells: &[String]) -> usize {
     cells.iter().filter(|cell| cell.contains(char::is_alphabetic)).count()
 }
 
@@ -195,7 +196,7 @@ fn nonblank_width(cells: &[String]) -> usize {
     cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |at| at + 1)
 }
 
-fn is_padded(header: &[String]) -> bool {
+fn has_space_after_separators(header: &[String]) -> bool {
     let mut later = header.iter().skip(1).filter(|cell| !cell.is_empty()).peekable();
     later.peek().is_some() && later.all(|cell| cell.starts_with(' '))
 }

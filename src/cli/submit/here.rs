@@ -11,7 +11,7 @@ use crate::cli::submit::{SubmitArgs, secrets};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::jobs::command_setup::variable_fault;
-use crate::worker::guard::environment::{inherited_marks, is_private};
+use crate::worker::guard::environment::{inherited_gpu_marker_vars, is_hidden_from_commands};
 
 pub(super) const FLAG: &str = "here";
 
@@ -30,7 +30,10 @@ pub(super) fn flag() -> Arg {
 }
 
 /// Returns the arguments of `submit`, with the caller's directory and variables if `is_wanted`.
-pub(in crate::cli) fn apply_if(is_wanted: bool, args: &SubmitArgs) -> Result<SubmitArgs, Failure> {
+pub(in crate::cli) fn with_caller_env_if(
+    is_wanted: bool,
+    args: &SubmitArgs,
+) -> Result<SubmitArgs, Failure> {
     let mut args = args.clone();
     if is_wanted {
         apply(&mut args.options)?;
@@ -50,7 +53,7 @@ pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
     // An empty value means the same as none, and replaces the worker's default.
     let mut kept = BTreeMap::from([("LANG".to_owned(), String::new())]);
     let mut invalid = Vec::new();
-    for (name, value) in env::vars_os().filter(|(name, _)| !is_private(name)) {
+    for (name, value) in env::vars_os().filter(|(name, _)| !is_hidden_from_commands(name)) {
         let name = name.to_string_lossy().into_owned();
         let is_local = LOCAL_NAMES.contains(&name.as_str())
             || LOCAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
@@ -60,13 +63,14 @@ pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
         match value.into_string().ok().filter(|value| variable_fault(&name, value).is_none()) {
             None => invalid.extend((!is_given(&name)).then_some(name)),
             // The worker sets `PWD` too, but without the symbolic links that led here.
-            Some(value) if name == "PWD" && !is_same_dir(&value, dir.as_deref(), options) => {}
+            Some(value)
+                if name == "PWD" && !is_command_working_dir(&value, dir.as_deref(), options) => {}
             Some(value) => drop(kept.insert(name, value)),
         }
     }
     let secrets = secrets::excluded_names(&kept, &invalid, is_given);
     kept.retain(|name, _| !secrets.contains(name) && !is_given(name));
-    kept.extend(inherited_marks(&kept));
+    kept.extend(inherited_gpu_marker_vars(&kept));
     if !secrets.is_empty() {
         narrate(&format!(
             "raftq: left out as likely secrets: {}. Others can read a job's variables; to pass one \
@@ -82,6 +86,6 @@ pub(in crate::cli) fn apply(options: &mut JobOptions) -> Result<(), Failure> {
 }
 
 /// Returns whether `path` is the directory in which the command will run.
-fn is_same_dir(path: &str, current: Option<&str>, options: &JobOptions) -> bool {
+fn is_command_working_dir(path: &str, current: Option<&str>, options: &JobOptions) -> bool {
     options.chdir.is_none() && Path::new(path).canonicalize().is_ok_and(|it| it.to_str() == current)
 }

@@ -11,7 +11,7 @@ use crate::jobs::command_setup::STDIN_BYTES_MAX;
 
 /// Replaces local references with their values. `is_stdin_free` means that nothing else reads
 /// stdin.
-pub(in crate::cli) fn resolve(
+pub(in crate::cli) fn resolve_local_references(
     mut asked: JobOptions,
     is_stdin_free: bool,
 ) -> Result<JobOptions, String> {

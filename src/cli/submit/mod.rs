@@ -32,7 +32,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::jobs;
-use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -256,7 +256,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     let args = &args.with_full_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
-    let asked = resolve(args.job_options(), args.payload.is_none());
+    let asked = resolve_local_references(args.job_options(), args.payload.is_none());
     let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
     let job = NewJob { id, queue: args.queue.clone(), body: body(args)?, options };
     if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
@@ -437,12 +437,12 @@ fn with_recovery_hints(
     let message = format!("it is unknown whether job {id} was accepted: {}", failure.message);
     Failure::new(Exit::Unknown, message)
         .hint(format!("Check:                       {program} get {id}"))
-        .hint(format!("Or resubmit (no duplicates): {}", escape_with_printf(&again)))
+        .hint(format!("Or resubmit (no duplicates): {}", printf_escape_control_chars(&again)))
 }
 
 /// Rewrites the control characters in a shell's single quotes, so that the command stays exact when
 /// it is printed.
-fn escape_with_printf(command: &str) -> String {
+fn printf_escape_control_chars(command: &str) -> String {
     let each = |c: char| match is_control(c) && !matches!(c, '\t' | '\n') {
         true => {
             let octal: Vec<String> =
@@ -459,10 +459,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_with_control_characters_can_be_copied() {
+    fn printed_command_with_control_characters_runs_unchanged_in_sh() {
         let word = "it's\u{1b}[2J\r\n\u{202e}";
-        let command =
-            escape_with_printf(&command_line(&["printf".into(), "%s".into(), word.into()]));
+        let command = printf_escape_control_chars(&command_line(&[
+            "printf".into(),
+            "%s".into(),
+            word.into(),
+        ]));
         assert_eq!(crate::jobs::terminal::printable(&command), command);
         let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
         assert_eq!(output.stdout, word.as_bytes());

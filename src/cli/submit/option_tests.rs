@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser};
 use serde_json::{Value, json};
 
 use crate::cli::show::options_in_words;
-use crate::format::job_options::{JobOptions, json_for_copy};
+use crate::format::job_options::{JobOptions, options_json_for_job_copy};
 use crate::format::new_job;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{JobView, Status};
@@ -110,14 +110,15 @@ fn each_option_is_printed_copied_described_and_counted() {
         let is_described = describe(&options) != describe(&without);
         assert_eq!(is_described, !NOT_DESCRIBED.contains(&flag), "`options_in_words` of {line}");
 
-        let copy: JobOptions = serde_json::from_value(json_for_copy(&options).into()).unwrap();
+        let copy: JobOptions =
+            serde_json::from_value(options_json_for_job_copy(&options).into()).unwrap();
         let expected = Options::shared(options.clone()).filter(|_| !NOT_COPIED.contains(&flag));
-        assert_eq!(copy.options().unwrap(), expected, "`json_for_copy` of {line}");
+        assert_eq!(copy.options().unwrap(), expected, "`options_json_for_job_copy` of {line}");
 
         // A request accepts a duration under the key that a response gives it.
         for (key, is_set, value) in options.rows() {
             if let (true, Shown::Number(7000)) = (is_set, value) {
-                let mut object = json_for_copy(&without);
+                let mut object = options_json_for_job_copy(&without);
                 object.insert(key.into(), 7000.into());
                 assert_eq!(options_from_json(object.into()), options, "the key {key}");
             }

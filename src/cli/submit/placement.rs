@@ -14,7 +14,7 @@ use crate::cli::submit::here;
 use crate::cli::submit::word::Word;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
-use crate::format::resources::{NeedList, thousandths_warning};
+use crate::format::resources::{NeedList, millicpu_warning};
 use crate::jobs::resources::Needs;
 use crate::types::{QueueName, Tag};
 
@@ -67,14 +67,14 @@ pub(super) static NO_PLACEMENT: Placement =
     Placement { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
 
 /// Warns about `--need cpu=500m` in any subcommand. The parsed value no longer has its unit.
-pub(in crate::cli) fn warn_about_needs(matches: &ArgMatches) {
+pub(in crate::cli) fn warn_about_need_units(matches: &ArgMatches) {
     if let Some((_, subcommand)) = matches.subcommand() {
-        warn_about_needs(subcommand);
+        warn_about_need_units(subcommand);
     }
     let Ok(Some(lists)) = matches.try_get_raw("need") else { return };
     for pair in lists.flat_map(|list| list.to_str().unwrap_or_default().split(',')) {
         let need = pair.split_once('=');
-        if let Some(warning) = need.and_then(|(name, amount)| thousandths_warning(name, amount)) {
+        if let Some(warning) = need.and_then(|(name, amount)| millicpu_warning(name, amount)) {
             narrate(&format!("raftq: warning: --need {warning}"));
         }
     }
@@ -86,7 +86,7 @@ fn is_template(text: &str) -> bool {
 }
 
 /// Returns a parser that yields `stand_in` for a template.
-fn or_template<T>(stand_in: T) -> impl Fn(&str) -> Result<T, String> + Clone
+fn parser_allowing_template<T>(stand_in: T) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: FromStr<Err: Display> + Clone,
 {
@@ -100,10 +100,11 @@ impl Placement {
     /// Lets the flags of `submit` accept placeholders.
     fn allow_placeholders(submit: Command) -> Command {
         submit.mut_args(|arg| match arg.get_id().as_str() {
-            "queue" => arg.value_parser(or_template(QueueName::default())),
-            "tags" => arg.value_parser(or_template(Tag::new("template").expect("it is a tag"))),
-            "slots" => arg.value_parser(or_template(1_u32)),
-            "need" => arg.value_parser(or_template(NeedList(Needs::NONE))),
+            "queue" => arg.value_parser(parser_allowing_template(QueueName::default())),
+            "tags" => arg
+                .value_parser(parser_allowing_template(Tag::new("template").expect("it is a tag"))),
+            "slots" => arg.value_parser(parser_allowing_template(1_u32)),
+            "need" => arg.value_parser(parser_allowing_template(NeedList(Needs::NONE))),
             _ => arg,
         })
     }

@@ -223,17 +223,18 @@ fn is_secret(name: &str, value: &str) -> bool {
     let text = value.to_ascii_lowercase();
     is_named && !value.is_empty() && !is_path()
         || SECRET_TEXTS.iter().any(|part| text.contains(part))
-        || after(&text, &SECRET_PARAMETERS).any(|rest| !is_harmless_parameter(rest))
-        || after(&text, &SECRET_HEADERS).any(|rest| !is_harmless_header(rest, &name))
-        || after(&text, &WEBHOOKS).any(|path| !["", "services", "services/"].contains(&path))
+        || suffixes_after_marks(&text, &SECRET_PARAMETERS).any(|rest| !is_harmless_parameter(rest))
+        || suffixes_after_marks(&text, &SECRET_HEADERS).any(|rest| !is_harmless_header(rest, &name))
+        || suffixes_after_marks(&text, &WEBHOOKS)
+            .any(|path| !["", "services", "services/"].contains(&path))
         || has_secret_key(&text)
         || value.match_indices("://").any(|(at, _)| is_url_with_secret(value.split_at(at)))
-        || value.split(' ').any(|word| is_login(word, &name))
+        || value.split(' ').any(|word| is_user_password_at_host(word, &name))
         || value.len() >= TOKEN_BYTES_MIN && TOKEN_PREFIXES.iter().any(|it| value.starts_with(it))
 }
 
 /// Returns the rest of `text` after each occurrence of a mark.
-fn after<'a>(text: &'a str, marks: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
+fn suffixes_after_marks<'a>(text: &'a str, marks: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     marks.iter().flat_map(move |mark| {
         text.match_indices(*mark).map(move |(at, found)| text.split_at(at + found.len()).1)
     })
@@ -243,18 +244,18 @@ fn is_listed(word: &str, list: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
-fn is_label(name: &str) -> bool {
+fn ends_in_label_word(name: &str) -> bool {
     is_listed(name.rsplit('_').next().unwrap_or_default(), LABEL_WORDS)
 }
 
 /// Returns whether `text` has only lower-case letters and `others`, and is not too long for a word.
-fn is_word(text: &str, others: &str) -> bool {
+fn is_short_lowercase_word(text: &str, others: &str) -> bool {
     (1..=WORD_BYTES_MAX).contains(&text.len())
         && text.chars().all(|it| it.is_ascii_lowercase() || others.contains(it))
 }
 
 /// Returns whether `text` has groups of digits with these maximum lengths.
-fn is_number(text: &str, separator: char, digits_max: &[usize]) -> bool {
+fn matches_digit_groups(text: &str, separator: char, digits_max: &[usize]) -> bool {
     text.split(separator).count() == digits_max.len()
         && text.split(separator).zip(digits_max).all(|(group, max)| {
             (1..=*max).contains(&group.len()) && group.bytes().all(|it| it.is_ascii_digit())
@@ -262,10 +263,10 @@ fn is_number(text: &str, separator: char, digits_max: &[usize]) -> bool {
 }
 
 /// Recognizes an empty value, a setting, and a placeholder such as `${name}`.
-fn is_setting(text: &str) -> bool {
+fn is_harmless_setting_value(text: &str) -> bool {
     let is_placeholder = [("${", '}'), ("{", '}'), ("<", '>')].iter().any(|(open, close)| {
         let inside = text.strip_prefix(*open).and_then(|it| it.strip_suffix(*close));
-        inside.is_some_and(|it| it.split('_').all(|word| is_word(word, "")))
+        inside.is_some_and(|it| it.split('_').all(|word| is_short_lowercase_word(word, "")))
     });
     is_placeholder || ["", "%s", "{}"].contains(&text) || is_listed(text, SETTINGS)
 }
@@ -276,26 +277,29 @@ fn is_harmless_parameter(rest: &str) -> bool {
     let value = value.unwrap_or_default().trim_end_matches(['"', '\'']);
     let stem = value.trim_end_matches(|it: char| it.is_ascii_digit());
     let digits = value.strip_prefix(stem).unwrap_or_default();
-    let is_field = is_word(stem, "_")
+    let is_field = is_short_lowercase_word(stem, "_")
         && is_listed(stem.rsplit('_').next().unwrap_or_default(), FIELDS)
         && (digits.len() <= 2 || stem == "sha");
     // Any other character may separate a secret from the name of a file.
     let is_path = value.chars().all(|it| it.is_ascii_alphanumeric() || "%-./_".contains(it));
-    is_setting(value)
-        || is_switch(value)
+    is_harmless_setting_value(value)
+        || is_toggle_or_small_count(value)
         || is_field
-        || is_number(value, '.', &[2, 4])
-        || is_number(value, '-', &[4, 2, 2])
+        || matches_digit_groups(value, '.', &[2, 4])
+        || matches_digit_groups(value, '-', &[4, 2, 2])
         || is_path && value.rsplit_once('.').is_some_and(|(_, it)| is_listed(it, EXTENSIONS))
 }
 
 /// Checks the text after the name of a header, which may instead be the topic of a sentence.
 fn is_harmless_header(rest: &str, name: &str) -> bool {
     let line = rest.trim_start_matches([' ', '\n']).split('\n').next().unwrap_or_default();
-    let Some((first, others)) = line.split_once(' ') else { return is_setting(line) };
+    let Some((first, others)) = line.split_once(' ') else {
+        return is_harmless_setting_value(line);
+    };
     let second = others.split(' ').next().unwrap_or_default();
-    let are_words = is_word(first, "") && is_word(second, "-,.");
-    is_listed(first, VERBS) || is_label(name) && are_words && !is_listed(first, AUTH_SCHEMES)
+    let are_words = is_short_lowercase_word(first, "") && is_short_lowercase_word(second, "-,.");
+    is_listed(first, VERBS)
+        || ends_in_label_word(name) && are_words && !is_listed(first, AUTH_SCHEMES)
 }
 
 fn is_secret_word(word: &str, value: &str) -> bool {
@@ -303,14 +307,14 @@ fn is_secret_word(word: &str, value: &str) -> bool {
     let is_harmless = || {
         is_listed(word, HARMLESS_WORDS)
             || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
-            || word != "PASS" && word.ends_with("PASS") && is_switch(value)
+            || word != "PASS" && word.ends_with("PASS") && is_toggle_or_small_count(value)
     };
     SECRET_WORDS.contains(&word)
         || SECRET_ENDINGS.iter().any(|end| word.ends_with(end)) && !is_harmless()
 }
 
 /// Returns whether a value turns something on or off, or is a small count.
-fn is_switch(value: &str) -> bool {
+fn is_toggle_or_small_count(value: &str) -> bool {
     value.len() <= 2 && value.bytes().all(|byte| byte.is_ascii_digit())
         || ["true", "false", "yes", "no", "on", "off"]
             .iter()
@@ -325,7 +329,7 @@ fn has_secret_key(text: &str) -> bool {
         let (key, rest) = text.split_at(at);
         let value = rest.strip_prefix(separator).and_then(|it| it.split_once('"'));
         SECRET_KEYS.iter().any(|end| key.ends_with(end))
-            && !value.is_some_and(|(value, _)| is_setting(value))
+            && !value.is_some_and(|(value, _)| is_harmless_setting_value(value))
     })
 }
 
@@ -356,7 +360,7 @@ fn is_url_with_secret((before, rest): (&str, &str)) -> bool {
 
 /// Recognizes `user:password@host`. Lists of modules, mail addresses and time zones have that form
 /// too, so the host needs a port, or the name must suggest a connection.
-fn is_login(word: &str, name: &str) -> bool {
+fn is_user_password_at_host(word: &str, name: &str) -> bool {
     let Some((login, host)) = word.rsplit_once('@') else { return false };
     let Some((user, password)) = login.split_once(':') else { return false };
     let (flag, user) = user.rsplit_once('=').unwrap_or(("", user));
@@ -366,9 +370,9 @@ fn is_login(word: &str, name: &str) -> bool {
     let host = host.to_ascii_lowercase();
     let is_socket = host.starts_with("tcp(") || host.starts_with("unix(");
     let port = host.split('/').next().and_then(|it| it.split_once(':')).map_or("", |it| it.1);
-    let is_time = is_number(&host, ':', &[2, 2]);
+    let is_time = matches_digit_groups(&host, ':', &[2, 2]);
     let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()) && !is_time;
-    let is_host = (has_port || suggests_login(name, flag, user, password, &host))
+    let is_host = (has_port || suggests_connection_string(name, flag, user, password, &host))
         && !host.starts_with("sha256:");
     let is_password = !password.is_empty() && !password.ends_with(':');
     is_user && is_password && (is_socket || is_host && !password.contains('/'))
@@ -376,7 +380,13 @@ fn is_login(word: &str, name: &str) -> bool {
 
 /// Returns whether the name or the flag describes a connection. A word such as `SANDBOX` may still
 /// hold a login, so the other words and the parts of the value decide.
-fn suggests_login(name: &str, flag: &str, user: &str, password: &str, host: &str) -> bool {
+fn suggests_connection_string(
+    name: &str,
+    flag: &str,
+    user: &str,
+    password: &str,
+    host: &str,
+) -> bool {
     let context = format!("{name} {flag}").to_ascii_uppercase();
     let words = context.split(|it: char| !it.is_ascii_alphabetic());
     let (unconnected, connected): (Vec<&str>, Vec<&str>) = words
@@ -385,16 +395,23 @@ fn suggests_login(name: &str, flag: &str, user: &str, password: &str, host: &str
     if !connected.is_empty() || unconnected.is_empty() {
         return !connected.is_empty();
     }
-    let is_short = password.len() < PASSWORD_BYTES_MIN && is_word(password, "0123456789.-_");
-    let is_plain = (is_short || is_word(password, ".-_") || is_number(password, '.', &[2, 2, 2]))
+    let is_short =
+        password.len() < PASSWORD_BYTES_MIN && is_short_lowercase_word(password, "0123456789.-_");
+    let is_plain = (is_short
+        || is_short_lowercase_word(password, ".-_")
+        || matches_digit_groups(password, '.', &[2, 2, 2]))
         && !["changeme", "passw", "pw", "secret"].iter().any(|it| password.contains(it));
     let is_subdomain = host.split('.').count() > 2 && host.ends_with(char::is_alphabetic);
     let host = host.to_ascii_uppercase();
     LOGIN_PARTS.split(' ').any(|part| context.contains(part) || host.contains(part))
         || host.starts_with("DB")
-        || is_number(&host, '.', &[3; 4])
+        || matches_digit_groups(&host, '.', &[3; 4])
         || ["admin", "app", "root"].contains(&user)
-        || if is_label(name) { is_subdomain && !is_plain } else { is_subdomain || !is_plain }
+        || if ends_in_label_word(name) {
+            is_subdomain && !is_plain
+        } else {
+            is_subdomain || !is_plain
+        }
 }
 
 #[cfg(test)]
@@ -422,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_variable_omits_its_related_variables() {
+    fn excluding_a_git_config_variable_excludes_the_related_ones() {
         let variables = [("GIT_CONFIG_COUNT".to_owned(), "1".to_owned())].into();
         assert_eq!(excluded_names(&variables, &["GIT_CONFIG_VALUE_0".into()], |_| false).len(), 1);
     }

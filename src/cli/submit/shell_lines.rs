@@ -47,7 +47,7 @@ impl Commands {
             return Err("this is JSON: write --batch in place of --lines".into());
         }
         let shell = if self.is_bash { "bash" } else { "sh" };
-        if needs_other_lines(&command) {
+        if is_script_fragment(&command) {
             return Err(format!(
                 "this line depends on other lines, but each line runs as a job in its own shell\n\
                  Put related commands on one line (cd DIR && make), or use --chdir and --env.\n\
@@ -69,7 +69,7 @@ fn continues_on_next_line(line: &str) -> bool {
 
 /// Detects lines that only work as part of a script. For example, `rm *` after `cd build` would run
 /// in the wrong directory as a separate job.
-fn needs_other_lines(command: &str) -> bool {
+fn is_script_fragment(command: &str) -> bool {
     let steps = split_commands(command);
     let first = steps.first().and_then(|words| words.first());
     let has_document =

@@ -53,7 +53,7 @@ impl Template {
                 format_columns(names)
             ));
         }
-        template.reject_code(pattern.0, names, |_| false)?;
+        template.reject_cells_run_as_code(pattern.0, names, |_| false)?;
         Ok(template)
     }
 
@@ -62,12 +62,14 @@ impl Template {
         let names = [Some(INDEX), has_lines.then_some(LINE)].into_iter().flatten();
         let names: Vec<String> = names.map(String::from).collect();
         let template = Self::parse(pattern, &names)?;
-        template.reject_code(pattern.0, &names, |name| name == INDEX)?;
+        template.reject_cells_run_as_code(pattern.0, &names, |name| name == INDEX)?;
         let payload = template.payload.as_ref().and_then(PayloadTemplate::word);
         if has_lines && template.words().chain(payload).all(|word| word.column().is_none()) {
             return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
         }
-        if let Some(text) = foreign_placeholder(pattern.0.command.as_deref().unwrap_or_default()) {
+        if let Some(text) =
+            find_unsupported_placeholder(pattern.0.command.as_deref().unwrap_or_default())
+        {
             let known = names.join("} and {");
             narrate(&format!(
                 "raftq: {text} stays as it is, because an array fills only {{{known}}}"
@@ -113,7 +115,7 @@ impl Template {
     }
 
     /// Rejects a command that would run a cell as code, unless the cell is known to be a number.
-    fn reject_code(
+    fn reject_cells_run_as_code(
         &self,
         pattern: &JobOptions,
         names: &[String],
@@ -206,7 +208,7 @@ pub(super) fn reject_placeholders(options: &JobOptions) -> Result<(), Failure> {
 }
 
 /// Finds a placeholder of GNU parallel, or one with a format, that the command is unlikely to fill.
-fn foreign_placeholder(command: &[String]) -> Option<&str> {
+fn find_unsupported_placeholder(command: &[String]) -> Option<&str> {
     let fills_braces =
         |word: &str| ["find", "xargs", "parallel"].iter().any(|it| word.ends_with(it));
     if command.iter().flat_map(|word| word.split(' ')).any(fills_braces) {
@@ -230,18 +232,20 @@ fn find_interpreter(words: &[String]) -> Option<&str> {
         let last = between.last().map_or("", String::as_str);
         let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
             "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
-                is_flag_list_with(
+                is_only_flags_including(
                     &["c", "--command"],
                     &["o", "O", "--rcfile", "--init-file"],
                     between,
                 )
             }
-            "python" => is_flag_list_with(&["c"], &["W", "X"], between),
-            "perl" => is_flag_list_with(&["e", "E"], &["I"], between),
-            "ruby" => is_flag_list_with(&["e"], &["I", "r"], between),
-            "node" => {
-                is_flag_list_with(&["e", "p", "--eval", "--print"], &["r", "--require"], between)
-            }
+            "python" => is_only_flags_including(&["c"], &["W", "X"], between),
+            "perl" => is_only_flags_including(&["e", "E"], &["I"], between),
+            "ruby" => is_only_flags_including(&["e"], &["I", "r"], between),
+            "node" => is_only_flags_including(
+                &["e", "p", "--eval", "--print"],
+                &["r", "--require"],
+                between,
+            ),
             "su" | "runuser" | "flock" | "script" => ends_in_flag(last, &["c", "--command"]),
             // ssh passes all words after the host to the remote shell. This does not apply to
             // `rsync -e ssh`.
@@ -258,7 +262,7 @@ fn find_interpreter(words: &[String]) -> Option<&str> {
 /// Returns whether `words` contains only options, including at least one flag from `wanted`. The
 /// flags in `with_value` take a value, like `o` in `-euo pipefail -c`. Both lists use single
 /// letters for short flags.
-fn is_flag_list_with(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
+fn is_only_flags_including(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
     let (mut words, mut is_found) = (words.iter().peekable(), false);
     while let Some(word) = words.next() {
         if !word.starts_with(['-', '+']) {

@@ -116,7 +116,7 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
 /// Describes the conflicting job after an atomic batch is rejected because of a unique key.
 #[must_use]
 pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<String> {
-    let id: JobId = phrases::key_holder(refusal)?.parse().ok()?;
+    let id: JobId = phrases::parse_key_holder_id(refusal)?.parse().ok()?;
     let holder = session.get_within(id, LOOKUP_TIMEOUT)?;
     let difference = describe_difference(mine, &holder)?;
     Some(format!(

@@ -40,7 +40,7 @@ impl Word {
                     Piece::Text(before.into()),
                     Piece::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
                 ]),
-                None if !is_name(name) => pieces.push(as_it_is),
+                None if !is_placeholder_name(name) => pieces.push(as_it_is),
                 None if is_doubled => pieces.push(Piece::Text(format!("{before}{inner}"))),
                 None if names.iter().all(|it| it == INDEX || it == LINE) => {
                     return Err(format!(
@@ -140,7 +140,7 @@ impl Word {
     }
 }
 
-fn is_name(text: &str) -> bool {
+fn is_placeholder_name(text: &str) -> bool {
     text.starts_with(char::is_alphanumeric)
         && !text.contains("..")
         && text.chars().all(|c| c.is_alphanumeric() || " _-.()/".contains(c))
@@ -156,7 +156,7 @@ pub(super) fn has_placeholder(text: &str) -> bool {
     braced
         .filter(|(before, _)| !before.ends_with(['$', '{']))
         .map(|(_, inner)| inner.strip_suffix('?').unwrap_or(inner))
-        .any(|name| is_name(name) && !is_data(name))
+        .any(|name| is_placeholder_name(name) && !is_data(name))
 }
 
 /// Finds a column by name. If there is no exact match, the search ignores case and treats `_` and

@@ -13,13 +13,13 @@ use crate::jobs::output_layout::Stream;
 /// JSON object instead.
 pub fn print_output(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
     let printed = if json { out.json(&JobShape::from(job)) } else { print_streams(job, out) };
-    finish_output(job, printed, job.output_cut && !json, out)
+    flush_and_report_truncation(job, printed, job.output_cut && !json, out)
 }
 
 /// Prints only the job's stdout, or one JSON object.
 pub fn print_result(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
     let printed = if json { out.json(&JobShape::from(job)) } else { out.bytes(&job.stdout()) };
-    finish_output(job, printed, job.is_stdout_cut() && !json, out)
+    flush_and_report_truncation(job, printed, job.is_stdout_cut() && !json, out)
 }
 
 fn print_streams(job: &JobView, out: &mut Out) -> Result<(), Failure> {
@@ -36,7 +36,7 @@ fn print_streams(job: &JobView, out: &mut Out) -> Result<(), Failure> {
     Ok(())
 }
 
-fn finish_output(
+fn flush_and_report_truncation(
     job: &JobView,
     printed: Result<(), Failure>,
     is_cut: bool,

@@ -14,14 +14,14 @@ use crate::wire::message::{Reply, Request};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the cluster can have leases. The session must have sent a request already.
-pub(super) fn are_supported(session: &Session) -> bool {
+pub(super) fn cluster_supports_leases(session: &Session) -> bool {
     session.async_client().has_seen_level(Level::RESILIENCE)
 }
 
 /// Returns the worker from which a job's attempt is detached, if that can be found out quickly.
-pub(in crate::cli) fn detached_from(job: JobId, session: &Session) -> Option<WorkerId> {
-    let read =
-        are_supported(session).then_some(Request::ListLeases { job: Some(job), worker: None })?;
+pub(in crate::cli) fn detached_attempt_worker(job: JobId, session: &Session) -> Option<WorkerId> {
+    let read = cluster_supports_leases(session)
+        .then_some(Request::ListLeases { job: Some(job), worker: None })?;
     let reply = session.client().call(read, CallOptions::timeout(LOOKUP_TIMEOUT)).ok()?;
     let Reply::Leases { attempts, .. } = reply else { return None };
     attempts.into_iter().find(|it| it.detached_ms.is_some()).map(|it| it.worker)
@@ -42,7 +42,7 @@ pub(in crate::cli) fn list(
     worker: Option<&WorkerId>,
     session: &Session,
 ) -> Result<Option<Leases>, Failure> {
-    if !are_supported(session) {
+    if !cluster_supports_leases(session) {
         return Ok(None);
     }
     let read = Request::ListLeases { job: None, worker: worker.cloned() };

@@ -34,7 +34,10 @@ fn parse_env_var<T>(
 }
 
 /// Leaves a note that decides what happens after this attempt, and waits out an outage.
-pub(in crate::cli) fn set_next_step(note: AttemptNote, session: &Session) -> Result<(), Failure> {
+pub(in crate::cli) fn send_next_step_note(
+    note: AttemptNote,
+    session: &Session,
+) -> Result<(), Failure> {
     let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
     let send = || session.client().call(Request::NoteAttempt(note), options.clone());
     session.told(session.retry_until_definite(send), Effect::Writes).map(drop)

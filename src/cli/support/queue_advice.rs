@@ -16,7 +16,11 @@ pub(in crate::cli) fn with_retry_advice(failure: Failure, session: &Session) -> 
         .hint(format!("Or check: {} queue list", session.program()))
 }
 
-pub(in crate::cli) fn warn_if_unused(queue: &QueueName, changed: QueueChanged, session: &Session) {
+pub(in crate::cli) fn warn_if_queue_unused(
+    queue: &QueueName,
+    changed: QueueChanged,
+    session: &Session,
+) {
     if changed.pending > 0 || changed.running > 0 {
         return;
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cli::support::exit::Failure;
-use crate::cli::support::leases::are_supported;
+use crate::cli::support::leases::cluster_supports_leases;
 use crate::cli::support::session::Session;
 use crate::collections::CollectExt;
 use crate::jobs::resources::WorkerResources;
@@ -14,7 +14,7 @@ use crate::wire::message::{Reply, Request};
 pub(in crate::cli) fn worker_resources(
     session: &Session,
 ) -> Result<BTreeMap<WorkerId, WorkerResources>, Failure> {
-    let read = are_supported(session).then_some(Request::ListResources { worker: None });
+    let read = cluster_supports_leases(session).then_some(Request::ListResources { worker: None });
     let reply = read.map(|read| session.read_if_supported(read, None)).transpose()?.flatten();
     let Some(Reply::Resources(all)) = reply else { return Ok(BTreeMap::new()) };
     Ok(all.into_iter().map(|it| (it.worker.clone(), it)).collect_map())

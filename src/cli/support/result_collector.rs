@@ -174,7 +174,7 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason
                 let note = notes.note_after_poll(results.iter().flatten());
                 shared.update(|state| {
                     state.waiting.record(&poll, results, sent);
-                    not_before = state.waiting.not_before();
+                    not_before = state.waiting.earliest_poll_time();
                 });
                 note.into_iter().for_each(|note| notes.send(note, session));
             }

@@ -10,7 +10,7 @@ use crate::transport::tls::split_certificates;
 
 /// Returns the settings directory if its `ca.crt` and `bundle` have a CA in common. An exact match
 /// is not required, because the two differ during a rotation.
-pub(in crate::cli) fn settings_of_cluster(bundle: &str) -> Option<PathBuf> {
+pub(in crate::cli) fn settings_dir_if_same_cluster(bundle: &str) -> Option<PathBuf> {
     let path = setting(KNOWN)?;
     let known = split_certificates(&fs::read(&path).ok()?).ok()?;
     let is_shared = split_certificates(bundle.as_bytes()).ok()?.iter().any(|ca| known.contains(ca));
@@ -22,7 +22,7 @@ pub(in crate::cli) fn settings_of_cluster(bundle: &str) -> Option<PathBuf> {
 pub(in crate::cli) fn save_credentials(authority: &str, own: &str, otherwise: &str) {
     let Some(ca) = setting(KNOWN) else { return };
     let Some(folder) = ca.parent() else { return };
-    if ca.exists() && settings_of_cluster(authority).is_none() {
+    if ca.exists() && settings_dir_if_same_cluster(authority).is_none() {
         let ca = ca.display();
         narrate(&format!(
             "raftq: {ca} belongs to another cluster and was kept. For this cluster: {otherwise}"

@@ -5,7 +5,7 @@
 
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::{Next, Position, is_command};
+use crate::cli::whole_output::{Next, Position, may_be_command_job};
 use crate::client::output::Heard;
 use crate::types::{Fence, JobId};
 
@@ -57,10 +57,10 @@ impl<'a> Follower<'a> {
             }
             Heard::Bytes(_) if skips_excerpt => return Ok(()),
             Heard::Bytes(bytes) => self.move_to(offset.saturating_add(bytes.len() as u64)),
-            Heard::Dropped(count) if self.has_files() => {
+            Heard::Dropped(count) if self.may_have_output_files() => {
                 return self.show_until(offset.saturating_add(*count), show);
             }
-            Heard::End if self.has_files() => {
+            Heard::End if self.may_have_output_files() => {
                 self.skips_excerpt = self.show_stored(END, show)?;
                 if self.skips_excerpt {
                     return Ok(());
@@ -73,11 +73,11 @@ impl<'a> Follower<'a> {
         show(event)
     }
 
-    fn has_files(&mut self) -> bool {
+    fn may_have_output_files(&mut self) -> bool {
         let Self { session, id, .. } = *self;
-        *self
-            .is_command
-            .get_or_insert_with(|| session.get(id).map_or(true, |job| is_command(&job, session)))
+        *self.is_command.get_or_insert_with(|| {
+            session.get(id).map_or(true, |job| may_be_command_job(&job, session))
+        })
     }
 
     fn move_to(&mut self, offset: u64) {
@@ -85,7 +85,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns the length of each finished attempt's output that has a file, oldest first.
-    fn attempt_lengths(&self) -> impl Iterator<Item = (Fence, u64)> + use<> {
+    fn attempt_output_lengths(&self) -> impl Iterator<Item = (Fence, u64)> + use<> {
         let attempts = self.session.client().usage(self.id).into_iter().flat_map(|it| it.attempts);
         attempts.filter_map(|it| Some((it.fence, it.usage.output_bytes?)))
     }
@@ -93,7 +93,9 @@ impl<'a> Follower<'a> {
     /// Shows the rest of the current attempt, and the attempts between it and `next`.
     fn show_attempts_before(&mut self, next: Fence, show: EventSink<'_>) -> Result<(), Failure> {
         let Some(Position { id, fence: current, .. }) = self.position else { return Ok(()) };
-        for (fence, length) in self.attempt_lengths().filter(|it| (current..next).contains(&it.0)) {
+        for (fence, length) in
+            self.attempt_output_lengths().filter(|it| (current..next).contains(&it.0))
+        {
             if fence != current {
                 let past = self.session.get(id).map(|job| job.past).unwrap_or_default();
                 if let Some(past) = past.into_iter().find(|past| past.fence == fence) {

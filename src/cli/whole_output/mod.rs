@@ -36,14 +36,17 @@ pub(super) enum CopyError {
 /// incomplete, says why and returns [`Exit::Failure`].
 pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
     let start = job.fence.map(|fence| Position::start(job.id, fence));
-    let Some(mut position) = start.filter(|_| job.output_cut && is_command(job, session)) else {
+    let Some(mut position) = start.filter(|_| job.output_cut && may_be_command_job(job, session))
+    else {
         return print_output(job, session.json(), out).map(|()| Exit::Ok);
     };
     let copied = if session.json() {
         with_whole_output(job, position, session)
             .and_then(|job| print_output(&job, true, out).map_err(CopyError::Write))
     } else {
-        copy(job, &mut position, session, |stream, bytes| write(stream, bytes, out))
+        for_each_output_chunk(job, &mut position, session, |stream, bytes| {
+            write(stream, bytes, out)
+        })
     };
     match copied {
         Ok(()) => out.flush().map(|()| Exit::Ok),
@@ -70,7 +73,7 @@ pub(super) fn incomplete_error(job: &JobView, why: &str, session: &Session) -> F
 }
 
 /// Returns whether a job may be a command. Only a command has more output than its record.
-pub(super) fn is_command(job: &JobView, session: &Session) -> bool {
+pub(super) fn may_be_command_job(job: &JobView, session: &Session) -> bool {
     let body = job.body.clone().or_else(|| session.get(job.id).ok()?.body);
     !matches!(body, Some(Body::Payload(_)))
 }
@@ -82,7 +85,7 @@ pub(super) fn with_whole_output(
     session: &Session,
 ) -> Result<JobView, CopyError> {
     let (mut output, mut spans) = (BytesMut::new(), Vec::new());
-    let copied = copy(job, &mut position, session, |stream, bytes| {
+    let copied = for_each_output_chunk(job, &mut position, session, |stream, bytes| {
         if output.len() + bytes.len() > JSON_BYTES_MAX {
             let limit = JSON_BYTES_MAX >> 20;
             return Err(Failure::other(format!("--json prints at most {limit} MiB")));
@@ -100,7 +103,7 @@ pub(super) fn with_whole_output(
 }
 
 /// Passes a finished job's output to `take`, from `position` to its end or its first gap.
-pub(super) fn copy(
+pub(super) fn for_each_output_chunk(
     job: &JobView,
     position: &mut Position,
     session: &Session,

@@ -186,10 +186,10 @@ fn ca_file() -> Option<PathBuf> {
 /// name after a restart. Other workers get a random suffix, so that several can share a host.
 pub(super) fn default_name(is_stable: bool) -> WorkerId {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name_for(&host, (!is_stable).then(|| fastrand::u32(..)))
+    worker_name_for_host(&host, (!is_stable).then(|| fastrand::u32(..)))
 }
 
-fn name_for(host: &str, suffix: Option<u32>) -> WorkerId {
+fn worker_name_for_host(host: &str, suffix: Option<u32>) -> WorkerId {
     let is_allowed = |mark: &char| mark.is_ascii_alphanumeric() || "._-".contains(*mark);
     let host: String = host.chars().filter(is_allowed).take(HOST_NAME_CHARS_MAX).collect();
     let host = if host.is_empty() { "worker".into() } else { host };
@@ -209,7 +209,7 @@ pub(super) fn start(
     let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
     let issuer = JobTokens::new().map_err(failed("cannot read /dev/urandom"))?;
     // Large inputs must not delay heartbeats, so commands use other connections.
-    let endpoint = JobEndpoint::open(client.sibling());
+    let endpoint = JobEndpoint::open(client.clone_with_new_connections());
     let endpoint = endpoint.map_err(failed("cannot listen on 127.0.0.1 for its commands"))?;
     let host = CommandHost { inner: host, tokens: endpoint.tokens().clone() };
     let prepare = move |start: &mut Start| {
@@ -222,7 +222,7 @@ pub(super) fn start(
     };
     working_directory::check(&flags.defaults, flags.other_user());
     config.guard_args.extend(flags.guard_args());
-    Runner::start_commands(config, equipment, Box::new(prepare), host)
+    Runner::start_long_poll_worker(config, equipment, Box::new(prepare), host)
         .map_err(failed("its guard process failed"))
 }
 
@@ -272,8 +272,8 @@ mod tests {
             ("(none)\n", None, "none"),
             ("", None, "worker"),
         ] {
-            assert_eq!(name_for(host, suffix).as_str(), name);
+            assert_eq!(worker_name_for_host(host, suffix).as_str(), name);
         }
-        assert_eq!(name_for(&"x".repeat(64), Some(1)).as_str().len(), 59);
+        assert_eq!(worker_name_for_host(&"x".repeat(64), Some(1)).as_str().len(), 59);
     }
 }

@@ -19,7 +19,7 @@ use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
 use crate::phrases::NOT_BEGUN;
 use crate::storage::identity::LOCK;
-use crate::storage::permissions::{restrict_worker_files, write_advice};
+use crate::storage::permissions::{restrict_worker_files, write_permission_advice};
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -54,7 +54,8 @@ pub fn look_up(program: &str) -> Result<(), String> {
 /// a directory would kill each other's commands.
 pub(crate) fn lock_dir(dir: &Path) -> Result<File, String> {
     let failed = |error: std::io::Error| {
-        let advice = write_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
+        let advice =
+            write_permission_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
         format!("--data {}: {error}{advice}", dir.display())
     };
     // Job output is private.
@@ -83,7 +84,12 @@ pub(crate) struct ExecHost {
 impl ExecHost {
     /// With `is_verbose`, logs one line per job to stderr.
     pub(crate) fn new(client: Client, is_verbose: bool) -> Self {
-        Self { bulk_client: client.sibling(), client, is_verbose, running: BTreeMap::new() }
+        Self {
+            bulk_client: client.clone_with_new_connections(),
+            client,
+            is_verbose,
+            running: BTreeMap::new(),
+        }
     }
 
     pub(super) fn record_start(&mut self, start: &Start) {

@@ -43,8 +43,8 @@ impl Lifecycle {
         let is_contained = container::is_main_process();
         // Only systemd can be asked to wait. Elsewhere, no job may decide how long a stop takes.
         // Docker's default timeout equals the default grace period.
-        if !notifier.can_extend_stop() {
-            runner.limit_overrun(if is_contained { Duration::ZERO } else { KILL_GRACE });
+        if !notifier.can_extend_stop_timeout() {
+            runner.set_max_shutdown_overrun(if is_contained { Duration::ZERO } else { KILL_GRACE });
         }
         let health = is_contained.then(|| container::serve_health(runner.probe()));
         if let Some(Err(error)) = &health {

@@ -38,7 +38,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::memory::{shared_limit_bytes, warn_of_group_oom_kill};
+use crate::node::memory::{process_tree_limit_bytes, warn_of_group_oom_kill};
 use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
@@ -438,7 +438,7 @@ fn payload_options_error(args: &WorkerArgs) -> Option<String> {
 }
 
 /// Starts a worker for payloads.
-fn start_exec(
+fn start_payload_worker(
     args: &WorkerArgs,
     mut config: Config,
     equipment: Equipment,
@@ -450,7 +450,7 @@ fn start_exec(
              progress, give the worker its token with RAFTQ_TOKEN_FILE instead",
         );
     }
-    working_directory::check_current();
+    working_directory::check_current_dir_writable();
     // Pass the worker's token to its commands, because `raftq progress` needs it. This is safe,
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
@@ -461,23 +461,24 @@ fn start_exec(
 
 /// Runs a worker until it is stopped.
 fn run_worker(options: &WorkerOptions, session: &Session) -> Outcome {
-    await_paths(options);
+    await_required_paths(options);
     let mut lifecycle = Lifecycle::start().map_err(start_failure)?;
     let outcome = serve(options, &mut lifecycle, session);
     outcome.inspect_err(|failure| lifecycle.report_failure(&failure.message))
 }
 
 /// Waits for the paths without which the worker could finish no job. [`check`] reports errors.
-fn await_paths(options: &WorkerOptions) {
+fn await_required_paths(options: &WorkerOptions) {
     if let Some(dir) = &options.args.data {
-        hung_paths::await_response("--data", dir);
+        hung_paths::wait_for_file_system("--data", dir);
     }
     if let Some(dir) = options.commands.flags().ok().and_then(CommandFlags::command_dir) {
-        hung_paths::await_response("--command-dir", dir);
+        hung_paths::wait_for_file_system("--command-dir", dir);
     }
     if let Some(program) = options.args.exec.first() {
-        let _is_found =
-            hung_paths::required("--exec", Path::new(program), || look_up(program).is_ok());
+        let _is_found = hung_paths::run_and_warn_if_slow("--exec", Path::new(program), || {
+            look_up(program).is_ok()
+        });
     }
 }
 
@@ -511,7 +512,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         notes: args.data.clone(),
     };
     let is_named = args.name.is_some() || args.data.is_some();
-    let (data, memory_bytes) = (args.data.as_deref(), shared_limit_bytes());
+    let (data, memory_bytes) = (args.data.as_deref(), process_tree_limit_bytes());
     let equipment = options
         .equipment
         .build_equipment(&name, is_named, data, memory_bytes)
@@ -523,12 +524,12 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         (commands::start(flags, config, equipment, host, client), serves)
     } else {
         let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
-        (start_exec(args, config, equipment, host), queues.join(", "))
+        (start_payload_worker(args, config, equipment, host), queues.join(", "))
     };
     let runner = runner.map_err(start_failure)?;
     let output = std::sync::Arc::new(ServedOutput { live, files: files.clone() });
     let _output = OutputServer::start(client.clone(), name.clone(), output);
-    let _janitor = Janitor::start(files, client.sibling(), name.clone());
+    let _janitor = Janitor::start(files, client.clone_with_new_connections(), name.clone());
     let slots = args.slots;
     narrate(&format!(
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"

@@ -29,7 +29,7 @@ impl Elements {
     }
 
     /// Returns the jobs to change for one id.
-    fn jobs_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
+    fn jobs_to_change_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
         let own = self.0.get(&id).is_none_or(|it| it.has_array).then_some(id);
         own.into_iter().chain(self.of_array(id).iter().copied())
     }
@@ -40,7 +40,10 @@ impl Elements {
             return ids.to_vec();
         }
         let mut seen = BTreeSet::new();
-        ids.iter().flat_map(|id| self.jobs_for(*id)).filter(|id| seen.insert(*id)).collect()
+        ids.iter()
+            .flat_map(|id| self.jobs_to_change_for(*id))
+            .filter(|id| seen.insert(*id))
+            .collect()
     }
 
     /// Converts the results of [`Elements::expand`] to one result per id. An array gets the first
@@ -54,13 +57,15 @@ impl Elements {
             refusals.extend(result.err().map(|refusal| (id, refusal)));
         }
         let result_of = |id: &JobId| {
-            if self.jobs_for(*id).next().is_none() {
+            if self.jobs_to_change_for(*id).next().is_none() {
                 return Err(Refusal::failed_precondition(
                     "the array has no failed element to retry; an element that was purged or \
                      never submitted needs a new array",
                 ));
             }
-            let found = self.jobs_for(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
+            let found = self
+                .jobs_to_change_for(*id)
+                .find_map(|job| Some((job, refusals.get(&job)?.clone())));
             let Some((job, mut refusal)) = found else { return Ok(()) };
             if job != *id {
                 // The array itself exists, although an element was purged.
@@ -133,7 +138,7 @@ impl Client {
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        if let Some(results) = self.change_unless_bulk(action, ids).await?
+        if let Some(results) = self.try_change_in_one_request(action, ids).await?
             && !matches!(results.first(), Some(Err(it)) if NEEDS_ELEMENTS.is_in(&it.message))
         {
             return Ok(results);
@@ -152,9 +157,9 @@ impl Client {
     ) -> Result<Elements, Error> {
         let mut elements = Elements::default();
         for &(array, status) in arrays.iter().filter(|(_, it)| *it != Status::Completed) {
-            let mut ids = self.elements_in(array, Status::Failed).await?;
+            let mut ids = self.elements_with_status(array, Status::Failed).await?;
             if cancelled_too || status == Status::Cancelled {
-                ids.extend(self.elements_in(array, Status::Cancelled).await?);
+                ids.extend(self.elements_with_status(array, Status::Cancelled).await?);
             }
             // The failed elements of a pending array can be retried without waiting for the rest.
             let has_array = status.is_final() && !ids.is_empty();
@@ -171,13 +176,17 @@ impl Client {
     ) -> Result<Elements, Error> {
         let mut elements = Elements::default();
         for array in arrays {
-            let ids = self.elements_in(array, Status::Pending).await?;
+            let ids = self.elements_with_status(array, Status::Pending).await?;
             elements.0.insert(array, Selected { has_array: true, ids });
         }
         Ok(elements)
     }
 
-    async fn elements_in(&self, array: JobId, status: Status) -> Result<Vec<JobId>, Error> {
+    async fn elements_with_status(
+        &self,
+        array: JobId,
+        status: Status,
+    ) -> Result<Vec<JobId>, Error> {
         let filter = Filter { batch: Some(array), status: Some(status), ..Filter::default() };
         self.listed_ids(filter, |_| true).await
     }

@@ -50,7 +50,7 @@ impl Client {
         let arrays: BTreeMap<JobId, u64> = arrays.into_iter().flatten().flatten().collect();
         let elements = self.pending_elements(arrays.keys().copied()).await?;
         let (all, named) = (elements.expand(ids), BTreeSet::from_iter(ids));
-        let mut results = self.correct(&all, correction, false).await?;
+        let mut results = self.send_correction(&all, correction, false).await?;
         let mut has_started = BTreeSet::new();
         let mut is_changed = BTreeSet::new();
         for (id, result) in all.iter().zip(&mut results) {
@@ -112,7 +112,7 @@ impl Client {
         let inverse =
             |job: JobView| correction.inverse(job.options.as_deref().unwrap_or(Options::NONE));
         let inverses = self.fetch_each(ids, inverse).await?;
-        let mut results = self.correct(ids, correction, true).await?;
+        let mut results = self.send_correction(ids, correction, true).await?;
         let ready = ids.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ready: Vec<JobId> = ready.map(|(id, _)| *id).collect();
         let retried = self.change_jobs(mode.action(), &ready).await;
@@ -147,7 +147,7 @@ impl Client {
         for alike in jobs.chunk_by(|one, other| one.1 == other.1) {
             let Some((_, inverse)) = alike.first() else { continue };
             let ids: Vec<JobId> = alike.iter().map(|(id, _)| *id).collect();
-            let Ok(results) = self.correct(&ids, inverse, true).await else { break };
+            let Ok(results) = self.send_correction(&ids, inverse, true).await else { break };
             for (id, _) in ids.iter().zip(results).filter(|(_, result)| result.is_ok()) {
                 unrestored.remove(id);
             }
@@ -155,7 +155,7 @@ impl Client {
         unrestored
     }
 
-    async fn correct(
+    async fn send_correction(
         &self,
         ids: &[JobId],
         correction: &Correction,
@@ -193,7 +193,7 @@ impl Client {
         let job = self.get(id).await.ok()?;
         let job = NewJob { id, queue: job.queue, body: job.body?, options: job.options };
         let Reply::NeedsChecked(warning) =
-            self.request(Request::for_needs_check(&job)?).await.ok()?
+            self.request(Request::resource_check_for_job(&job)?).await.ok()?
         else {
             return None;
         };

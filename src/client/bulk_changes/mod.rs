@@ -42,7 +42,7 @@ impl Client {
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        if let Some(results) = self.change_unless_bulk(action, ids).await? {
+        if let Some(results) = self.try_change_in_one_request(action, ids).await? {
             return Ok(results);
         }
         let Ok(count) = u32::try_from(ids.len()) else {
@@ -60,7 +60,7 @@ impl Client {
                 }
                 // Staging changes no job, whether or not the request took effect.
                 Err(error @ Error::Unknown(_)) => {
-                    return Err(Error::Timeout(operation_story(&error, action, ids)));
+                    return Err(Error::Timeout(operation_failure_context(&error, action, ids)));
                 }
                 Err(error) => return Err(error),
             }
@@ -72,7 +72,9 @@ impl Client {
                 Ok(Reply::BulkState(state)) => state,
                 Ok(_) => return Err(unexpected_reply()),
                 Err(error) if !has_started && error.is_definite() => return Err(error),
-                Err(error) => return Err(Error::Unknown(operation_story(&error, action, ids))),
+                Err(error) => {
+                    return Err(Error::Unknown(operation_failure_context(&error, action, ids)));
+                }
             };
             has_started = true;
             for refusal in state.refused {
@@ -89,7 +91,7 @@ impl Client {
     }
 
     /// Applies an action in one request. Returns `None` if it needs a bulk operation instead.
-    async fn change_unless_bulk(
+    async fn try_change_in_one_request(
         &self,
         action: Action,
         ids: &[JobId],
@@ -150,7 +152,9 @@ impl Client {
             match self.change_in_one_entry(action, &part).await {
                 Ok(changed) => results.extend(positions.into_iter().zip(changed)),
                 Err(error) if results.is_empty() => return Err(error),
-                Err(error) => return Err(Error::Unknown(operation_story(&error, action, ids))),
+                Err(error) => {
+                    return Err(Error::Unknown(operation_failure_context(&error, action, ids)));
+                }
             }
         }
         results.sort_unstable_by_key(|(at, _)| *at);
@@ -184,7 +188,7 @@ fn has_code(error: &Error, code: Code) -> bool {
 }
 
 /// Describes the failure of one request as a failure of the whole operation.
-fn operation_story(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
+fn operation_failure_context(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
     let story = error.story().cloned().unwrap_or_default();
     let last = error.refusal().map_or_else(|| story.last.clone(), ToString::to_string);
     let what = describe(&action.request(ids.to_vec()));

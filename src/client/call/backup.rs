@@ -29,25 +29,25 @@ const SLOW_PING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Runs `call` on `pool`, and also on a spare pool once a connection is silent. If the second call
 /// succeeds first, its connections replace those of `pool`.
-pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Error>>>(
+pub(in crate::client) async fn call_with_hedging<F: Future<Output = Result<Reply, Error>>>(
     pool: &Arc<Pool>,
     call: impl Fn(Arc<Pool>) -> F,
 ) -> Result<Reply, Error> {
     let was_silent = AtomicBool::new(false);
     let backup = async {
-        wait_for_silence(pool).await;
+        wait_for_unanswered_ping(pool).await;
         was_silent.store(true, Ordering::Relaxed);
         let spare = pool.spare_pool();
         spare.dial_all();
         // A new connection may be rejected for a changed token, while the old one is still valid.
         let Ok(reply) = call(Arc::clone(&spare)).await else { return pending().await };
-        pool.adopt(&spare);
+        pool.replace_connections_from(&spare);
         reply
     };
     match select(pin!(call(Arc::clone(pool))), pin!(backup)).await {
         Either::Left((result, _)) => {
             if result.is_ok() && was_silent.load(Ordering::Relaxed) {
-                *pool.last_false_alarm() = Some(clock::now());
+                *pool.last_false_silence_alarm() = Some(clock::now());
             }
             result
         }
@@ -56,14 +56,16 @@ pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Erro
 }
 
 /// Returns once a connection with requests in flight has not answered a ping.
-async fn wait_for_silence(pool: &Pool) {
+async fn wait_for_unanswered_ping(pool: &Pool) {
     loop {
         tasks::sleep(PING_TIMEOUT).await;
         let now = clock::now();
-        let is_slow = pool.last_false_alarm().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
+        let is_slow =
+            pool.last_false_silence_alarm().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
         let until = now.after(if is_slow { SLOW_PING_TIMEOUT } else { PING_TIMEOUT });
         let busy = pool.busy_connections();
-        let pings = busy.iter().map(|connection| Connection::is_silent(connection, until));
+        let pings =
+            busy.iter().map(|connection| Connection::ping_goes_unanswered(connection, until));
         if join_all(pings).await.contains(&true) {
             return;
         }

@@ -134,13 +134,13 @@ impl Call {
         now: Moment,
         deadline: Moment,
     ) -> Self {
-        cluster.count_call();
+        cluster.credit_retry_budget();
         Self::new_without_retry_credit(request, only, cluster, now, deadline)
     }
 
     /// Continues a call whose first try went to `addr` at `began`. The driver has already counted
     /// the call, and must now report the outcome of that try.
-    pub(super) fn after_first_try(
+    pub(super) fn resume_after_first_try(
         request: Arc<Request>,
         addr: &Addr,
         cluster: &mut Cluster,
@@ -338,7 +338,7 @@ impl Call {
         let is_final = !refusal.is_retryable() && !refusal.unknown;
         self.latest = LastAttempt::Rejected(refusal);
         if is_final {
-            let settles = is_conclusive(&self.request, code);
+            let settles = is_final_rejection(&self.request, code);
             self.is_unknown &= !settles;
             return Some(Err(self.failure(cluster, now)));
         }
@@ -484,7 +484,7 @@ pub(in crate::client) fn upload_time(request: &Request) -> Duration {
 
 /// Returns whether this rejection is final even if an earlier try had an unknown outcome. A
 /// rejection is final if the id belongs to another job or the worker's incarnation has ended.
-fn is_conclusive(request: &Request, code: Code) -> bool {
+fn is_final_rejection(request: &Request, code: Code) -> bool {
     code == Code::AlreadyExists
         || code == Code::FailedPrecondition && request.plain().registration().is_some()
 }

@@ -75,8 +75,13 @@ pub(in crate::client) async fn call(
         asked @ (RequestOutcome::Response(_)
         | RequestOutcome::Lost(_)
         | RequestOutcome::TimedOut { .. }) => {
-            let call =
-                Call::after_first_try(request, leader.addr(), &mut pool.cluster(), began, deadline);
+            let call = Call::resume_after_first_try(
+                request,
+                leader.addr(),
+                &mut pool.cluster(),
+                began,
+                deadline,
+            );
             let mut driver = Driver::new(pool, call, None, may_forward, began);
             if let Some(result) = driver.handle_outcome(&leader, asked) {
                 return result;
@@ -179,7 +184,7 @@ impl<'a> Driver<'a> {
     ) -> Option<Result<Reply, Error>> {
         let pool = self.pool;
         let is_forwarding = self.may_forward && pool.order_for_forwarding(&mut addrs);
-        let connection = match addrs.first().and_then(|addr| pool.open_connection(addr)) {
+        let connection = match addrs.first().and_then(|addr| pool.existing_connection(addr)) {
             Some(connection) => connection,
             None => {
                 let reached =
@@ -205,8 +210,9 @@ impl<'a> Driver<'a> {
         let reached = self.call.reached(&pool.cluster(), addr, now);
         let Reached::Send { until } = reached else { return None };
         let request = Arc::clone(self.call.request());
-        let forward =
-            is_forwarding && needs_leader(&request) && pool.forwarding().forward_next_request(now);
+        let forward = is_forwarding
+            && needs_leader(&request)
+            && pool.forwarding().decide_whether_to_forward(now);
         let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
         let asked = {
             let deadline = self.call.deadline();
@@ -270,7 +276,7 @@ impl<'a> Driver<'a> {
             if let Some(hint) = refusal.leader.as_ref().filter(|_| refusal.code == Code::NotLeader)
             {
                 if let Some(rejection) = pool.rejection_by(&hint.addr, self.started_at) {
-                    if self.rejection_duration(now) >= ELECTION_GRACE {
+                    if self.start_or_read_rejection_timer(now) >= ELECTION_GRACE {
                         return Some(Err(self.call.fail_rejected(&pool.cluster(), rejection, now)));
                     }
                     if self.may_forward {
@@ -288,8 +294,8 @@ impl<'a> Driver<'a> {
 
     /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
     fn on_unreachable(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
-        match self.conclusive_rejection() {
-            Some((refusal, grace)) if self.rejection_duration(now) >= grace => {
+        match self.credential_rejection_verdict() {
+            Some((refusal, grace)) if self.start_or_read_rejection_timer(now) >= grace => {
                 return Some(self.call.fail_rejected(&self.pool.cluster(), refusal, now));
             }
             Some(_) => {}
@@ -299,13 +305,13 @@ impl<'a> Driver<'a> {
         None
     }
 
-    fn rejection_duration(&mut self, now: Moment) -> Duration {
+    fn start_or_read_rejection_timer(&mut self, now: Moment) -> Duration {
         now.since(*self.rejected_at.get_or_insert(now))
     }
 
     /// Returns a rejection and a time limit for retries, if enough nodes have rejected the current
     /// credentials.
-    fn conclusive_rejection(&self) -> Option<(Refusal, Duration)> {
+    fn credential_rejection_verdict(&self) -> Option<(Refusal, Duration)> {
         let nodes = match &self.pinned_node {
             Some(only) => vec![only.clone()],
             None => self.pool.cluster().distinct_nodes(),
@@ -334,7 +340,7 @@ impl<'a> Driver<'a> {
             return error;
         }
         if matches!(error, Error::Unreachable(_))
-            && let Some((refusal, _)) = self.conclusive_rejection()
+            && let Some((refusal, _)) = self.credential_rejection_verdict()
         {
             return Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         }

@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Returns whether the client has reached a node at an address that the cluster advertises.
-    pub(crate) fn has_reached_advertised(&self) -> bool {
+    pub(crate) fn has_reached_advertised_addr(&self) -> bool {
         self.nodes.iter().any(|node| node.is_advertised && node.was_reached)
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
     /// reach them. Otherwise they are the seeds. Mixing the two sets could count a node twice,
     /// because a seed may be an alias of an advertised address.
     pub(crate) fn distinct_nodes(&self) -> Vec<Addr> {
-        let is_inside = self.has_reached_advertised();
+        let is_inside = self.has_reached_advertised_addr();
         let counts = |node: &&Node| if is_inside { node.is_advertised } else { node.is_seed };
         self.nodes.iter().filter(counts).map(|node| node.addr.clone()).collect()
     }
@@ -223,7 +223,7 @@ impl Cluster {
     }
 
     /// Credits the retry budget for one new call.
-    pub(crate) fn count_call(&mut self) {
+    pub(crate) fn credit_retry_budget(&mut self) {
         self.budget.deposit(BUDGET_PER_CALL);
     }
 

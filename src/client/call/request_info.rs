@@ -25,7 +25,9 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         }
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
-        (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_reply_for(job, submitted),
+        (Request::SubmitJob(job), Reply::Submitted(submitted)) => {
+            submit_reply_matches_job(job, submitted)
+        }
         (Request::GetJob { id } | Request::GetJobRecord { id, .. }, Reply::Job(job)) => {
             *id == job.id
         }
@@ -36,7 +38,9 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {
-                    result.as_ref().map_or(true, |submitted| is_reply_for(job, submitted))
+                    result
+                        .as_ref()
+                        .map_or(true, |submitted| submit_reply_matches_job(job, submitted))
                 })
         }
         (Request::SubmitAtomic(jobs), Reply::SubmittedBatch(results)) => {
@@ -64,7 +68,7 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
 
 /// Returns whether `submitted` is a response for `job`. If the job has a unique key, the response
 /// may contain another job's id.
-fn is_reply_for(job: &NewJob, submitted: &Submitted) -> bool {
+fn submit_reply_matches_job(job: &NewJob, submitted: &Submitted) -> bool {
     let is_unique = job.options.as_ref().is_some_and(|options| options.unique.is_some());
     submitted.id == job.id || is_unique && !submitted.created
 }

@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     /// the channel is full.
     permit_sender: Sender<()>,
     permit_receiver: Receiver<()>,
-    /// See [`Shared::pace_proposal`]. Never lock `state` while the pacer is locked.
+    /// See [`Shared::acquire_proposal_permit`]. Never lock `state` while the pacer is locked.
     proposals: Pacer,
     /// Bytes written since the last frame from the node.
     bytes_since_response: AtomicU64,
@@ -225,7 +225,7 @@ impl Shared {
     /// Waits briefly until the number of proposals in flight is below the leader's limit. Waiting
     /// is cheaper than being rejected and backing off. After the timeout, the request is sent
     /// anyway, so that an overloaded leader can report the overload.
-    pub(super) async fn pace_proposal(&self, until: Moment) -> Permit<'_> {
+    pub(super) async fn acquire_proposal_permit(&self, until: Moment) -> Permit<'_> {
         if let Some(permit) = self.proposals.try_acquire() {
             return permit;
         }
@@ -252,7 +252,7 @@ impl Shared {
 
     /// Adds a submit to the last queued request if possible, and returns a receiver for the
     /// outcome. Such a submit needs no permit.
-    pub(super) fn merge(
+    pub(super) fn try_merge_submit(
         &self,
         request: &Arc<Request>,
         until: Moment,
@@ -261,7 +261,7 @@ impl Shared {
         let state = &mut *guard;
         let last = state.outbox.back_mut().filter(|last| last.route == Route::Mergeable)?;
         if state.merged >= MERGED_IN_FLIGHT_MAX
-            || !merging::may_join(last.requests.first()?, last.requests.len(), request)
+            || !merging::may_join_merged_batch(last.requests.first()?, last.requests.len(), request)
         {
             return None;
         }
@@ -292,7 +292,7 @@ impl Shared {
         if let Some(why) = state.broken.clone() {
             return Err(ConnectionLost { was_sent: false, why });
         }
-        let corr = free_corr(&state);
+        let corr = next_free_correlation_id(&state);
         state.last_corr = corr;
         let callers = vec![Caller { until, deadline, responder: Some(answer) }];
         state.waiting.insert(corr, PendingRequest { was_sent: false, callers, merged: 0 });
@@ -346,7 +346,7 @@ impl Shared {
         self.state().waiting.is_empty()
     }
 
-    pub(crate) fn register(&self, waker: &Waker) {
+    pub(crate) fn register_task_waker(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
@@ -393,7 +393,7 @@ impl Shared {
     }
 
     pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, ConnectionLost> {
-        Reply::decode_from_node(frame).map_err(|error| self.invalid_response(error))
+        Reply::decode_with_limits_fallback(frame).map_err(|error| self.invalid_response(error))
     }
 
     fn invalid_response(&self, why: impl Display) -> ConnectionLost {
@@ -412,7 +412,7 @@ impl Shared {
     pub(crate) fn expire(&self, now: Moment, next: Moment, is_in_transit: bool) -> Option<Moment> {
         let mut late = Vec::new();
         let mut state = self.state();
-        let (overdue, paced_until) = self.proposals.expire(now);
+        let (overdue, paced_until) = self.proposals.admit_overdue_waiters(now);
         let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
         for PendingRequest { was_sent, callers, .. } in state.waiting.values_mut() {
             for caller in callers.iter_mut().filter(|caller| caller.responder.is_some()) {
@@ -437,18 +437,18 @@ impl Shared {
     }
 
     /// Records that the node sent a frame.
-    pub(crate) fn record_frame(&self) {
+    pub(crate) fn record_frame_received(&self) {
         self.bytes_since_response.store(0, Ordering::Relaxed);
     }
 
     /// Returns whether the node has acknowledged bytes that filled the socket, since the last call.
-    pub(crate) fn take_drained(&self) -> bool {
+    pub(crate) fn take_socket_drained_flag(&self) -> bool {
         self.has_drained.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
     /// bytes sent since the node last responded.
-    pub(crate) fn extra_silence_steps(&self) -> u64 {
+    pub(crate) fn extra_silence_intervals(&self) -> u64 {
         self.bytes_since_response.load(Ordering::Relaxed) / BYTES_PER_STEP
     }
 
@@ -510,7 +510,7 @@ impl Shared {
                 }
                 continue;
             }
-            let was_full = out.is_full();
+            let was_full = out.is_socket_full();
             match out.write(context) {
                 Poll::Ready(Ok(())) => _ = self.has_drained.fetch_or(was_full, Ordering::Relaxed),
                 Poll::Ready(Err(error)) => return Some(error.to_string()),
@@ -569,7 +569,7 @@ fn fail_callers(callers: Vec<Caller>, lost: &ConnectionLost) {
 }
 
 /// Returns the next unused correlation id.
-fn free_corr(state: &State) -> u32 {
+fn next_free_correlation_id(state: &State) -> u32 {
     let mut corr = state.last_corr;
     loop {
         // 0 and `PING_CORR` are reserved.

@@ -33,7 +33,7 @@ pub(super) fn mergeable_job(request: &Request) -> Option<&NewJob> {
 /// Returns whether `request` may join a batch of `count` submits that starts with `first`. A node
 /// accepts jobs with the same queue and options on the same conditions, so the rejection of a whole
 /// batch applies to each of its jobs.
-pub(super) fn may_join(first: &Request, count: usize, request: &Request) -> bool {
+pub(super) fn may_join_merged_batch(first: &Request, count: usize, request: &Request) -> bool {
     let jobs = mergeable_job(first).zip(mergeable_job(request));
     count < BATCH_JOBS_MAX
         && jobs.is_some_and(|(first, job)| first.queue == job.queue && first.options == job.options)
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn only_small_payloads_with_the_same_queue_and_options_are_merged() {
         let first = submit(payload("mail", 0));
-        assert!(may_join(&first, 1, &submit(payload("mail", PAYLOAD_BYTES_MAX))));
+        assert!(may_join_merged_batch(&first, 1, &submit(payload("mail", PAYLOAD_BYTES_MAX))));
         for other in [
             submit(payload("mail", PAYLOAD_BYTES_MAX + 1)),
             submit(payload("sms", 0)),
@@ -77,23 +77,23 @@ mod tests {
             submit(Job::command(["true"]).queue("mail")),
             Request::Ping,
         ] {
-            assert!(!may_join(&first, 1, &other), "{other:?}");
-            assert!(!may_join(&other, 1, &first), "{other:?}");
+            assert!(!may_join_merged_batch(&first, 1, &other), "{other:?}");
+            assert!(!may_join_merged_batch(&other, 1, &first), "{other:?}");
         }
     }
 
     #[test]
     fn tasks_are_merged_unless_their_options_differ() {
         let task = |name| submit(payload("mail", 100).meta("task", name).retries(3));
-        assert!(may_join(&task("send"), 1, &task("send")));
-        assert!(!may_join(&task("send"), 1, &task("bounce")));
+        assert!(may_join_merged_batch(&task("send"), 1, &task("send")));
+        assert!(!may_join_merged_batch(&task("send"), 1, &task("bounce")));
     }
 
     #[test]
     fn largest_batch_is_within_the_limits_of_a_node() {
         let largest = submit(payload("mail", PAYLOAD_BYTES_MAX));
-        assert!(may_join(&largest, BATCH_JOBS_MAX - 1, &largest));
-        assert!(!may_join(&largest, BATCH_JOBS_MAX, &largest));
+        assert!(may_join_merged_batch(&largest, BATCH_JOBS_MAX - 1, &largest));
+        assert!(!may_join_merged_batch(&largest, BATCH_JOBS_MAX, &largest));
         let job_bytes = job_bytes_max(mergeable_job(&largest).unwrap());
         assert!(job_bytes * BATCH_JOBS_MAX < BATCH_BYTES_MAX / 2);
     }

@@ -222,7 +222,7 @@ impl Connection {
     }
 
     /// Pings the node, and returns whether there is no response one round trip after `until`.
-    pub(crate) async fn is_silent(&self, until: Moment) -> bool {
+    pub(crate) async fn ping_goes_unanswered(&self, until: Moment) -> bool {
         let (ping, until) = (Arc::new(Request::Ping), until.after(self.handle.round_trip));
         !matches!(
             self.request(&ping, Route::Direct, until, until).await,
@@ -264,10 +264,11 @@ impl Connection {
         }
         let is_proposal = request.call().lane == Lane::Proposals;
         // A submit that will be merged waits for a permit too, so that it overtakes no other.
-        let permit = if is_proposal { Some(shared.pace_proposal(until).await) } else { None };
+        let permit =
+            if is_proposal { Some(shared.acquire_proposal_permit(until).await) } else { None };
         let may_merge =
             is_proposal && route == Route::Mergeable && shared.welcome.level >= merging::LEVEL_MIN;
-        let outcome = match may_merge.then(|| shared.merge(request, until)).flatten() {
+        let outcome = match may_merge.then(|| shared.try_merge_submit(request, until)).flatten() {
             Some(outcome) => {
                 drop(permit);
                 outcome
@@ -400,30 +401,30 @@ struct Driver {
 impl Driver {
     /// Does all ready work. Completes with the reason when the connection ends.
     fn poll_connection(&mut self, context: &mut Context<'_>) -> Poll<String> {
-        self.shared.register(context.waker());
+        self.shared.register_task_waker(context.waker());
         let buffered = self.frames.buffer.len();
         let end = self.read(context);
         if !self.received.is_empty() {
-            self.reset_silence();
-            self.shared.record_frame();
+            self.reset_silence_timer();
+            self.shared.record_frame_received();
             self.shared.deliver(self.received.drain(..));
             if self.sending_until != Moment(0) && self.shared.is_idle() {
                 self.sending_until = Moment(0);
             }
         } else if self.frames.buffer.len() != buffered {
-            self.reset_silence();
+            self.reset_silence_timer();
         }
         let end = end
             .or_else(|| self.poll_timers(context))
             .or_else(|| self.shared.write_pending(context));
-        if self.shared.take_drained() {
+        if self.shared.take_socket_drained_flag() {
             self.sending_until = clock::now().after(SILENCE_STEP.saturating_mul(SILENCE_STEPS_MAX));
-            self.reset_silence();
+            self.reset_silence_timer();
         }
         end.map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn reset_silence(&mut self) {
+    fn reset_silence_timer(&mut self) {
         self.silent_steps = 0;
         self.step_at = clock::now().after(SILENCE_STEP);
     }
@@ -483,7 +484,7 @@ impl Driver {
                 self.silent_steps = 0;
             } else if now >= self.step_at {
                 self.step_at = now.after(SILENCE_STEP);
-                if let Some(silence) = self.count_silence() {
+                if let Some(silence) = self.count_silent_interval() {
                     return Some(silence);
                 }
             }
@@ -494,14 +495,14 @@ impl Driver {
 
     /// Counts one interval of silence if a response is outstanding. Returns an error message when
     /// the count reaches its limit.
-    fn count_silence(&mut self) -> Option<String> {
+    fn count_silent_interval(&mut self) -> Option<String> {
         if self.shared.is_idle() {
             self.silent_steps = 0;
             return None;
         }
         self.silent_steps += 1;
         let allowed =
-            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_silence_steps());
+            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_silence_intervals());
         if u64::from(self.silent_steps) >= allowed {
             let silence = SILENCE_STEP.saturating_mul(self.silent_steps);
             return Some(format!("no response for {:.1} s", silence.as_secs_f64()));

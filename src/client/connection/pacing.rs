@@ -1,7 +1,7 @@
 //! Limits a connection's proposals in flight, and admits waiting proposals in order of arrival.
 //!
 //! A released permit passes directly to the oldest waiter, so a new proposal cannot overtake it.
-//! Waiters have no timers: the connection's task calls [`Pacer::expire`].
+//! Waiters have no timers: the connection's task calls [`Pacer::admit_overdue_waiters`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -61,7 +61,7 @@ impl Pacer {
     }
 
     /// Joins the queue immediately. The future completes when a permit is free, or when
-    /// [`Self::expire`] finds that `until` has passed. Safe to cancel.
+    /// [`Self::admit_overdue_waiters`] finds that `until` has passed. Safe to cancel.
     pub(super) fn acquire(&self, until: Moment) -> impl Future<Output = Permit<'_>> {
         let (wake, woken) = oneshot::channel();
         let mut queue = self.queue();
@@ -79,7 +79,7 @@ impl Pacer {
     }
 
     /// Admits the overdue waiters. Returns them, and the earliest deadline of the others.
-    pub(super) fn expire(&self, now: Moment) -> (Vec<Waiter>, Option<Moment>) {
+    pub(super) fn admit_overdue_waiters(&self, now: Moment) -> (Vec<Waiter>, Option<Moment>) {
         let mut queue = self.queue();
         let overdue = queue.waiters.extract_if(.., |_, waiter| waiter.until <= now);
         let overdue: Vec<Waiter> = overdue.map(|(_, waiter)| waiter).collect();
@@ -90,7 +90,7 @@ impl Pacer {
     /// Admits all current and future callers, because no task checks their deadlines any longer.
     pub(super) fn close(&self) {
         self.queue().limit = usize::MAX;
-        drop(self.expire(Moment::NEVER));
+        drop(self.admit_overdue_waiters(Moment::NEVER));
     }
 }
 
@@ -192,9 +192,9 @@ mod tests {
         let pacer = Pacer::new(1);
         let permit = pacer.try_acquire().unwrap();
         let [mut patient, mut hasty] = [20, 10].map(|until_ms| join(&pacer, until_ms));
-        assert_eq!(pacer.expire(Moment(9)).1, Some(Moment(10)));
+        assert_eq!(pacer.admit_overdue_waiters(Moment(9)).1, Some(Moment(10)));
         assert!(poll(&mut hasty).is_none());
-        assert_eq!(pacer.expire(Moment(10)).1, Some(Moment(20)));
+        assert_eq!(pacer.admit_overdue_waiters(Moment(10)).1, Some(Moment(20)));
         let overdue = poll(&mut hasty).unwrap();
         drop(permit);
         assert!(poll(&mut patient).is_none());

@@ -97,12 +97,12 @@ impl Pool {
         })
     }
 
-    pub(crate) fn last_false_alarm(&self) -> MutexGuard<'_, Option<Moment>> {
+    pub(crate) fn last_false_silence_alarm(&self) -> MutexGuard<'_, Option<Moment>> {
         self.last_false_alarm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.
-    pub(crate) fn adopt(&self, spare: &Self) {
+    pub(crate) fn replace_connections_from(&self, spare: &Self) {
         let mut open = spare.slots().clone();
         open.retain(|_, slot| matches!(slot, Slot::Connected(_)));
         let mut slots = self.slots();
@@ -166,20 +166,20 @@ impl Pool {
     /// requests use new connections.
     pub(crate) fn has_outdated_token(&self, connection: &Connection) -> bool {
         let token = self.settings.token.current();
-        self.retire_other_tokens(token.as_ref());
+        self.retire_old_token_connections(token.as_ref());
         connection.token() != token.as_ref()
     }
 
     /// Stops using connections that were opened with another token. A worker belongs to the token
     /// that registered it, so all its connections must use the same token. Requests in flight still
     /// finish.
-    fn retire_other_tokens(&self, token: Option<&Secret>) {
+    fn retire_old_token_connections(&self, token: Option<&Secret>) {
         self.slots()
             .retain(|_, slot| !matches!(slot, Slot::Connected(open) if open.token() != token));
     }
 
     fn is_connected_to(&self, leader: &LeaderHint) -> bool {
-        let connection = self.open_connection(&leader.addr.as_str().into());
+        let connection = self.existing_connection(&leader.addr.as_str().into());
         connection.is_some_and(|connection| connection.node() == leader.id)
     }
 
@@ -195,10 +195,10 @@ impl Pool {
         }
         // With port forwarding, a follower may even be reached at the leader's advertised address.
         let is_outside = **follower == *leader.addr
-            || fault.is_some() && !self.cluster().has_reached_advertised();
+            || fault.is_some() && !self.cluster().has_reached_advertised_addr();
         let mut forwarding = self.forwarding();
         forwarding.on_redirect(follower, leader, is_outside, now);
-        forwarding.via().is_some()
+        forwarding.forwarding_follower().is_some()
     }
 
     /// Returns whether requests are being forwarded. During forwarding, this method also moves
@@ -208,9 +208,10 @@ impl Pool {
         if forwarding.unreached_leader().is_some_and(|leader| self.is_connected_to(leader)) {
             forwarding.on_leader_reached();
         }
-        let Some(via) = forwarding.via() else { return false };
-        addrs
-            .sort_by_cached_key(|addr| self.open_connection(addr).is_none().then_some(addr != via));
+        let Some(via) = forwarding.forwarding_follower() else { return false };
+        addrs.sort_by_cached_key(|addr| {
+            self.existing_connection(addr).is_none().then_some(addr != via)
+        });
         true
     }
 
@@ -236,7 +237,7 @@ impl Pool {
         why + &silence.unwrap_or_default()
     }
 
-    pub(crate) fn is_looking_up(&self) -> bool {
+    pub(crate) fn is_resolving_names(&self) -> bool {
         self.settings.names.are_looked_up()
     }
 
@@ -255,7 +256,7 @@ impl Pool {
     }
 
     /// Returns the connection to `addr` if it is usable.
-    pub(crate) fn open_connection(&self, addr: &Addr) -> Option<Connection> {
+    pub(crate) fn existing_connection(&self, addr: &Addr) -> Option<Connection> {
         match self.slots().get(addr) {
             Some(Slot::Connected(connection)) if !connection.is_broken() => {
                 Some(connection.clone())
@@ -271,8 +272,8 @@ impl Pool {
             return None;
         }
         let mut cluster = self.cluster();
-        let connection = self.open_connection(cluster.leader()?)?;
-        cluster.count_call();
+        let connection = self.existing_connection(cluster.leader()?)?;
+        cluster.credit_retry_budget();
         Some(connection)
     }
 
@@ -326,7 +327,7 @@ impl Pool {
         let slot = Slot::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
         drop(slots);
-        tasks::spawn(dial_into(Arc::downgrade(self), addr.clone(), done));
+        tasks::spawn(dial_and_store_in_pool(Arc::downgrade(self), addr.clone(), done));
         slot
     }
 
@@ -346,7 +347,7 @@ impl Pool {
                     forwarding.on_leader_reached();
                 }
                 drop(forwarding);
-                self.retire_other_tokens(connection.token());
+                self.retire_old_token_connections(connection.token());
                 self.slots().insert(addr.clone(), Slot::Connected(connection.clone()));
             }
             Err(error) => {
@@ -372,7 +373,7 @@ impl Pool {
 
 /// Connects on behalf of all waiting calls. The attempt continues even if the calls stop waiting,
 /// because a spare connection speeds up failover.
-async fn dial_into(
+async fn dial_and_store_in_pool(
     pool: Weak<Pool>,
     addr: Addr,
     done: oneshot::Sender<Result<Connection, DialError>>,

@@ -16,7 +16,7 @@ pub(crate) fn describe(error: &io::Error) -> Option<String> {
 
 /// Describes an error on a connection that may be encrypted.
 #[cfg(feature = "server")]
-pub(crate) fn describe_any(error: &io::Error, is_encrypted: bool) -> String {
+pub(crate) fn describe_io_or_tls_error(error: &io::Error, is_encrypted: bool) -> String {
     describe(error).filter(|_| is_encrypted).unwrap_or_else(|| error.to_string())
 }
 

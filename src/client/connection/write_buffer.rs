@@ -42,7 +42,7 @@ impl WriteBuffer {
     }
 
     /// Returns whether the socket accepted nothing in the last write.
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn is_socket_full(&self) -> bool {
         self.is_full
     }
 

@@ -23,19 +23,19 @@ pub fn ask(
     tls: Option<&Connector>,
     patience: Duration,
 ) -> Result<(u16, String), String> {
-    request_with_names(&Names::default(), addr, path, body, tls, patience)
+    request_with_dns_cache(&Names::default(), addr, path, body, tls, patience)
 }
 
 /// Looks up all names together. A silent name server takes longer than a node may take to respond.
 #[cfg(feature = "server")]
-pub(crate) fn look_up(names: &Names, addrs: &[String], patience: Duration) {
+pub(crate) fn resolve_host_names(names: &Names, addrs: &[String], patience: Duration) {
     let named = addrs.iter().filter(|addr| addr.parse::<std::net::SocketAddr>().is_err());
     // A request reports the failure of its lookup.
     tasks::block_on(futures::future::join_all(named.map(|addr| names.find(addr, patience))));
 }
 
 /// Like [`ask`], with the results of earlier lookups.
-pub(crate) fn request_with_names(
+pub(crate) fn request_with_dns_cache(
     names: &Names,
     addr: &str,
     path: &str,

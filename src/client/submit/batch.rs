@@ -186,7 +186,7 @@ impl Client {
                     *place = preserve_unknown_outcome(place, result);
                 }
             }
-            drop_superseded(&mut again, places.iter().copied().zip(jobs), results);
+            drop_superseded_retries(&mut again, places.iter().copied().zip(jobs), results);
             let next = clock::now().after(pause);
             if again.is_empty() || next >= deadline {
                 return Ok(());
@@ -204,7 +204,7 @@ fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)
     let (mut valid, mut results) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for job in jobs {
         let queue = valid.last().map(|(_, job): &(usize, NewJob)| &job.queue);
-        results.push(Err(match job.into().into_new_reusing_name(queue) {
+        results.push(Err(match job.into().into_new_reusing_queue_name(queue) {
             Ok(job) => {
                 valid.push((results.len(), job));
                 Refusal::unavailable(String::new())
@@ -217,7 +217,7 @@ fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)
 
 /// Removes the rejected jobs whose unique key a later job has taken, because a resent job could
 /// replace that job.
-fn drop_superseded<'a>(
+fn drop_superseded_retries<'a>(
     again: &mut Vec<(usize, NewJob)>,
     sent: impl Iterator<Item = (usize, &'a NewJob)>,
     results: &[Result<Submitted, Refusal>],

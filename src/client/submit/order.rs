@@ -115,7 +115,7 @@ impl SubmitOrder {
 
 impl State {
     /// Returns the jobs of submit `first` and of those that can follow it in one request.
-    fn shared_request(&self, first: u64, bytes_max: usize) -> Vec<(u64, NewJob)> {
+    fn jobs_for_shared_request(&self, first: u64, bytes_max: usize) -> Vec<(u64, NewJob)> {
         let key = self.submits.get(&first).and_then(|submit| submit.keys.first());
         let lane = key.and_then(|key| self.submits_by_key.get(key)).filter(|lane| lane.len() > 1);
         let (mut jobs, mut bytes) = (BTreeMap::new(), 0);
@@ -174,7 +174,8 @@ impl Ticket {
     /// The caller must pass each number to [`SubmitOrder::resolve`]. Returns `None` if it is alone.
     pub(super) fn take_shared_jobs(&self, bytes_max: usize) -> Option<Vec<(u64, NewJob)>> {
         let mut state = self.order.state();
-        let jobs = Some(state.shared_request(self.number, bytes_max)).filter(|it| it.len() > 1)?;
+        let jobs = Some(state.jobs_for_shared_request(self.number, bytes_max))
+            .filter(|it| it.len() > 1)?;
         for (number, _) in &jobs {
             state.submits.entry(*number).and_modify(|submit| submit.is_shared = true);
         }

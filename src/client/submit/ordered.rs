@@ -48,7 +48,11 @@ impl Client {
                 let Some(jobs) = shared else { break };
                 has_shared = true;
                 // The other submits need the response even if this one is dropped.
-                tasks::spawn(client.clone().send_shared(Arc::clone(&order), jobs, deadline));
+                tasks::spawn(client.clone().send_shared_request(
+                    Arc::clone(&order),
+                    jobs,
+                    deadline,
+                ));
             }
             client.call_until(Request::SubmitJob(job), None, deadline).await
         };
@@ -75,7 +79,7 @@ impl Client {
         run_detached(submit.boxed()).await
     }
 
-    async fn send_shared(
+    async fn send_shared_request(
         self,
         order: Arc<SubmitOrder>,
         jobs: Vec<(u64, NewJob)>,
@@ -85,9 +89,9 @@ impl Client {
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         let mut decisions = match self.call_until(Request::SubmitBatch(jobs), None, deadline).await
         {
-            Ok(Reply::SubmittedBatch(results)) => resolve_each(&ids, results),
-            Ok(_) => resolve_all(&ids, &unexpected_reply()),
-            Err(error) => resolve_all(&ids, &error),
+            Ok(Reply::SubmittedBatch(results)) => resolutions_from_results(&ids, results),
+            Ok(_) => resolutions_from_error(&ids, &unexpected_reply()),
+            Err(error) => resolutions_from_error(&ids, &error),
         };
         // Backwards, so that the first submit finds the others ready for its next request.
         decisions.resize(numbers.len(), None);
@@ -110,7 +114,10 @@ async fn run_detached<T: Send + 'static>(mut submit: BoxFuture<'static, T>) -> T
 
 /// Interprets the results of a shared request. A job is not resent if it would then follow a later
 /// job.
-fn resolve_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<Resolution> {
+fn resolutions_from_results(
+    ids: &[JobId],
+    results: Vec<Result<Submitted, Refusal>>,
+) -> Vec<Resolution> {
     let may_exist =
         |result: &Result<_, Refusal>| result.as_ref().map_or_else(|no| no.unknown, |_| true);
     let last_accepted = results.iter().rposition(may_exist);
@@ -120,7 +127,7 @@ fn resolve_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<
             Err(refusal) => Refusal { item: None, ..refusal },
         };
         let story = Story { attempts: 1, last: refusal.to_string(), ..Story::default() };
-        let story = Box::new(story_for_jobs(vec![*id], story));
+        let story = Box::new(error_context_for_jobs(vec![*id], story));
         if refusal.unknown {
             return Some(Err(Error::Unknown(story)));
         }
@@ -132,7 +139,7 @@ fn resolve_each(ids: &[JobId], results: Vec<Result<Submitted, Refusal>>) -> Vec<
 
 /// Interprets the failure of a whole shared request, which had the first job's deadline. A
 /// permanent rejection may be due to any job, so each is resent.
-fn resolve_all(ids: &[JobId], error: &Error) -> Vec<Resolution> {
+fn resolutions_from_error(ids: &[JobId], error: &Error) -> Vec<Resolution> {
     let count = if error.is_definite() { usize::from(error.is_retryable()) } else { ids.len() };
     let decide = |id: &JobId| {
         let mut error = error.clone();
@@ -142,7 +149,7 @@ fn resolve_all(ids: &[JobId], error: &Error) -> Vec<Resolution> {
         | Error::Unknown(story)
         | Error::Timeout(story) = &mut error
         {
-            **story = story_for_jobs(vec![*id], std::mem::take(story.as_mut()));
+            **story = error_context_for_jobs(vec![*id], std::mem::take(story.as_mut()));
         }
         Some(Err(error))
     };
@@ -152,10 +159,10 @@ fn resolve_all(ids: &[JobId], error: &Error) -> Vec<Resolution> {
 fn timeout_error(ids: Vec<JobId>, began: Moment) -> Error {
     let last = "it waited for an earlier submit of its group or unique key".into();
     let story = Story { waited: clock::now().since(began), last, ..Story::default() };
-    Error::Timeout(Box::new(story_for_jobs(ids, story)))
+    Error::Timeout(Box::new(error_context_for_jobs(ids, story)))
 }
 
-fn story_for_jobs(ids: Vec<JobId>, story: Story) -> Story {
+fn error_context_for_jobs(ids: Vec<JobId>, story: Story) -> Story {
     let jobs = if ids.is_empty() { "jobs".into() } else { format_job_ids(&ids) };
     Story { what: format!("submit {jobs}"), ids, ..story }
 }

@@ -83,7 +83,7 @@ impl Context {
         E: Into<Failure>,
         F: Future<Output = Result<T, E>>,
     {
-        let (claim, saved) = self.claim(CheckpointKind::Step, name).await?;
+        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Step, name).await?;
         if let Some(saved) = saved {
             claim.keep();
             return decode_value(name, &saved.value);
@@ -124,7 +124,7 @@ impl Context {
     where
         T: Serialize + DeserializeOwned,
     {
-        let (claim, saved) = self.claim(CheckpointKind::Cursor, name).await?;
+        let (claim, saved) = self.claim_checkpoint_name(CheckpointKind::Cursor, name).await?;
         claim.keep();
         let (value, version) = match saved {
             Some(saved) => (decode_value(name, &saved.value)?, saved.version),
@@ -140,7 +140,7 @@ impl Context {
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
-        let value = self.scope().run_as(Caller::Step, work).await;
+        let value = self.scope().run_attributed_to(Caller::Step, work).await;
         let has_failed = value.as_ref().is_err_and(|it| it.next().retry_after_ms().is_none());
         if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
@@ -154,7 +154,7 @@ impl Context {
     }
 
     /// Marks a name as used, and returns what an earlier attempt has saved under it.
-    async fn claim<'a>(
+    async fn claim_checkpoint_name<'a>(
         &'a self,
         kind: CheckpointKind,
         name: &'a str,
@@ -195,7 +195,9 @@ impl Context {
 
     /// Saves a value, even if this future is dropped.
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
-        if let Some(fault) = write.validation_error().or_else(|| self.test_limit_error(&write)) {
+        if let Some(fault) =
+            write.validation_error().or_else(|| self.limit_error_without_cluster(&write))
+        {
             return Err(Failure::final_(fault));
         }
         let InputSource::Cluster(_) = self.source() else { return self.send(write).await };
@@ -225,7 +227,7 @@ impl Context {
     }
 
     /// Enforces the limits of a whole job if there is no cluster to do so.
-    fn test_limit_error(&self, write: &CheckpointWrite) -> Option<String> {
+    fn limit_error_without_cluster(&self, write: &CheckpointWrite) -> Option<String> {
         let InputSource::Fixed(_) = self.source() else { return None };
         let state = self.ledger().state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);

@@ -170,7 +170,7 @@ impl WeakHandle {
     pub(crate) fn log(&self) -> Verdict {
         let mut verdict = Verdict::failed(String::new());
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        log.add_to(&mut verdict, self.output_max);
+        log.prepend_to_verdict(&mut verdict, self.output_max);
         verdict
     }
 }
@@ -210,7 +210,7 @@ impl ContextHandle {
     }
 
     /// Ends the grace period, and returns what the shutdown has to wait for.
-    pub(super) fn close_steps(&self) -> Steps {
+    pub(super) fn stop_accepting_steps(&self) -> Steps {
         match self.state.scope.close() {
             Steps::Running if !self.state.details.may_end_between_steps() => Steps::Idle,
             steps @ (Steps::Unused | Steps::Idle | Steps::Running) => steps,
@@ -301,13 +301,13 @@ impl Context {
     /// Returns the number of attempts since the last known progress, including this one.
     pub(super) fn attempts_without_progress(&self) -> u32 {
         #[cfg(feature = "json")]
-        if let Some(first) = self.state.ledger.last_progress(self.attempt()) {
+        if let Some(first) = self.state.ledger.last_attempt_with_progress(self.attempt()) {
             return self.attempt().saturating_sub(first).saturating_add(1);
         }
         self.attempt()
     }
 
-    pub(super) fn cluster_counts_delays(&self) -> bool {
+    pub(super) fn supports_counted_delays(&self) -> bool {
         self.state.details.counts_delays
     }
 
@@ -402,7 +402,7 @@ impl Context {
         // An old cluster would merge the log into the result. `keep_output` proves level 7.
         if !verdict.completed || self.state.details.keep_output.is_some() {
             let log = self.state.log().clone();
-            log.add_to(verdict, self.result_bytes_max());
+            log.prepend_to_verdict(verdict, self.result_bytes_max());
         }
     }
 
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_progress_wins_and_extensions_accumulate() {
+    fn latest_progress_wins_and_timeout_extensions_accumulate() {
         let (context, hold, _woken) = context();
         for percent in 0..200 {
             context.progress(percent, "é".repeat(200));

@@ -49,7 +49,7 @@ impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
     pub fn new(error: impl Into<BoxError>) -> Self {
-        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual }
+        Self { message: redact(&format_error_chain(&*error.into())), next: NextStep::Usual }
     }
 
     /// Fails the job now, even if it has retries left.
@@ -88,13 +88,13 @@ impl Failure {
 
     /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
     /// free, so the worker counts the attempts itself.
-    pub(super) fn in_attempt(self, job: &Context) -> Self {
+    pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
         let Some(ms) = self.next.retry_after_ms().filter(|_| self.next.is_counted()) else {
             return self;
         };
         let next = if job.retries_left() == 0 {
             NextStep::Final
-        } else if job.cluster_counts_delays() {
+        } else if job.supports_counted_delays() {
             self.next
         } else if job.attempts_without_progress() > job.retries() {
             NextStep::Final
@@ -109,7 +109,7 @@ impl Failure {
     fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
         match NextStep::from_keys(false, Some(clock::ceil_ms(delay)), hold_group) {
             Ok(next) => Self { next, ..Self::new(error) },
-            Err(why) => Self::new(format!("{why}; {}", with_causes(&*error.into()))),
+            Err(why) => Self::new(format!("{why}; {}", format_error_chain(&*error.into()))),
         }
     }
 
@@ -132,7 +132,7 @@ impl<E: Into<BoxError>> From<E> for Failure {
 }
 
 /// Formats an error as `error: cause: root cause`.
-fn with_causes(error: &(dyn Error + 'static)) -> String {
+fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut message = error.to_string();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(CAUSES_MAX) {
         let cause = cause.to_string();
@@ -159,18 +159,18 @@ mod tests {
     }
 
     #[test]
-    fn counted_delay_falls_back_on_an_older_cluster() {
+    fn counted_delay_is_emulated_by_the_worker_on_an_older_cluster() {
         let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
         assert_eq!(failure.next(), NextStep::CountedHoldGroup(7));
         for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {
             let attempt = TestAttempt::new(Job::payload("mail", "").retries(2)).unwrap();
             let attempt = attempt.attempt(number);
-            assert_eq!(failure.clone().in_attempt(&attempt.context()).next(), expected);
+            assert_eq!(failure.clone().adapt_to_cluster_level(&attempt.context()).next(), expected);
         }
     }
 
     #[test]
-    fn the_message_has_each_cause_once() {
+    fn failure_message_includes_each_error_source_once() {
         let error =
             || Nested::Silent(Nested::Verbose(Nested::Silent("reset".into()).into()).into());
         let expected = "cannot charge: request failed: cannot charge: reset";

@@ -160,7 +160,7 @@ pub(super) fn fail_immediately(failure: Failure) -> BoxFuture<'static, AttemptRe
 }
 
 fn failure(error: impl HandlerError, context: &Context) -> Failure {
-    error.into_failure().in_attempt(context)
+    error.into_failure().adapt_to_cluster_level(context)
 }
 
 /// An oversized result fails the attempt, because a partial result is worse than none.
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_determines_the_next_step() {
+    fn failure_kind_selects_the_retry_behaviour() {
         let days = |days: u64| Duration::from_secs(days * 86_400);
         let too_long = "cannot retry after 31d: the maximum is 30d; no";
         for (failure, next, error) in [
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn command_given_to_a_handler_fails_with_the_reason() {
+    fn payload_handler_rejects_a_command_job() {
         let never = from_async(|_, _| async { Ok::<_, String>("") });
         let error = handle(never, Body::Command(vec!["true".into()])).error.unwrap();
         assert_eq!(error, "this worker cannot run commands");

@@ -36,7 +36,7 @@ impl JobLog {
     }
 
     /// Puts the log before the verdict's result. The log gives way if both exceed `output_max`.
-    pub(super) fn add_to(mut self, verdict: &mut Verdict, output_max: usize) {
+    pub(super) fn prepend_to_verdict(mut self, verdict: &mut Verdict, output_max: usize) {
         if self.bytes.is_empty() {
             return;
         }
@@ -67,7 +67,7 @@ mod tests {
         let mut log = JobLog::default();
         lines.iter().for_each(|line| log.push_line(line));
         let mut verdict = Verdict { output: "42".into(), ..Verdict::failed(String::new()) };
-        log.add_to(&mut verdict, output_max);
+        log.prepend_to_verdict(&mut verdict, output_max);
         let Verdict { output, layout, output_cut, .. } = verdict;
         assert!(output.len() <= output_max && layout.fits(output.len()));
         assert_eq!(layout.only(Stream::Stdout, &output), "42");

@@ -46,7 +46,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
-        self.serve(queue.as_ref(), from_json(handler))
+        self.add_queue_handler(queue.as_ref(), from_json(handler))
     }
 
     /// Like [`Worker::json`], for a handler that blocks. See [`Worker::queue_blocking`].
@@ -57,7 +57,7 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
-        self.serve(queue.as_ref(), from_json_blocking(handler))
+        self.add_queue_handler(queue.as_ref(), from_json_blocking(handler))
     }
 
     /// Like [`Worker::json`], but only for the jobs whose [`Job::task`](crate::Job::task) is
@@ -103,7 +103,7 @@ impl Worker {
             ));
         }
         self.tasks.insert(queue.to_owned(), tasks.clone());
-        self.serve(queue, dispatcher(tasks))
+        self.add_queue_handler(queue, dispatcher(tasks))
     }
 }
 
@@ -131,7 +131,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
             Some(handler) => handler(context, payload),
             None => {
                 let why = format!("{NOT_UNDERSTOOD}know the task {name}");
-                fail_immediately(decline(why))
+                fail_immediately(decline_job_failure(why))
             }
         }
     })
@@ -139,7 +139,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
 
 /// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
 /// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
-fn decline(why: String) -> Failure {
+fn decline_job_failure(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }
 
@@ -207,7 +207,7 @@ async fn decode_argument<A: DeserializeOwned>(
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => decline(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
+        true => decline_job_failure(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_do_not_share_unique_keys() {
+    fn unique_key_is_prefixed_with_the_task_name_once() {
         let job = task("sum", "[]").unique(UniqueKey::new("k").unwrap()).into_new().unwrap();
         let again = Job::from(job).into_new().unwrap();
         assert_eq!(again.options.unwrap().unique.as_ref().unwrap().as_str(), "sum:k");
@@ -362,13 +362,19 @@ mod tests {
     #[test]
     fn conflicting_handlers_are_rejected() {
         let nothing = |_, ()| Ok(());
-        assert!(worker().check().is_ok());
+        assert!(worker().validate_config_and_get_id().is_ok());
         for worker in [
             worker().task_blocking("q", "sum", nothing),
             worker().json_blocking("q", nothing),
             worker().json_blocking("other", nothing).task_blocking("other", "sum", nothing),
         ] {
-            assert!(worker.check().unwrap_err().to_string().contains("has two handlers"));
+            assert!(
+                worker
+                    .validate_config_and_get_id()
+                    .unwrap_err()
+                    .to_string()
+                    .contains("has two handlers")
+            );
         }
     }
 }

@@ -35,7 +35,7 @@ impl Ledger {
 
     /// Returns the last attempt that is known to have made progress. An earlier attempt's cursor
     /// proves none, because it may have been saved unchanged.
-    pub(super) fn last_progress(&self, own_attempt: u32) -> Option<u32> {
+    pub(super) fn last_attempt_with_progress(&self, own_attempt: u32) -> Option<u32> {
         let state = self.state();
         let steps = state.saved.values().filter(|it| it.kind == CheckpointKind::Step);
         steps.map(|it| it.attempt).chain(state.has_progress.then_some(own_attempt)).max()

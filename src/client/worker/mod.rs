@@ -112,7 +112,7 @@ impl Worker {
     #[must_use]
     pub fn new(client: &Client) -> Self {
         Self {
-            client: client.sibling(),
+            client: client.clone_with_new_connections(),
             name: None,
             handlers: Handlers::new(),
             #[cfg(feature = "json")]
@@ -153,7 +153,7 @@ impl Worker {
         F: Future<Output = Result<O, E>> + Send + 'static,
         E: HandlerError,
     {
-        self.serve(queue.as_ref(), from_async::<H, _, F, O, E>(handler))
+        self.add_queue_handler(queue.as_ref(), from_async::<H, _, F, O, E>(handler))
     }
 
     /// Serves a queue with a blocking handler.
@@ -166,7 +166,7 @@ impl Worker {
         queue: impl AsRef<str>,
         handler: impl Fn(Context, Bytes) -> Result<O, E> + Returns<H, O> + Send + Sync + 'static,
     ) -> Self {
-        self.serve(queue.as_ref(), from_blocking::<H, _, O, E>(handler))
+        self.add_queue_handler(queue.as_ref(), from_blocking::<H, _, O, E>(handler))
     }
 
     /// Runs each attempt in its own task, so that async handlers can use several cores. On tokio,
@@ -184,7 +184,7 @@ impl Worker {
         self
     }
 
-    fn serve(mut self, queue: &str, handler: Handler) -> Self {
+    fn add_queue_handler(mut self, queue: &str, handler: Handler) -> Self {
         match QueueName::new(queue) {
             Ok(name) => {
                 if self.handlers.insert(name, handler).is_some() {
@@ -256,7 +256,7 @@ impl Worker {
     }
 
     /// Validates the configuration and returns the worker's id.
-    fn check(&self) -> Result<WorkerId, Error> {
+    fn validate_config_and_get_id(&self) -> Result<WorkerId, Error> {
         let fault = match self.handlers.len() {
             _ if self.fault.is_some() => self.fault.clone(),
             0 => Some("a worker needs a handler for at least one queue".into()),
@@ -310,7 +310,7 @@ impl Worker {
     /// # Errors
     /// [`Error::Invalid`] for a bad configuration.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
-        let worker = self.check()?;
+        let worker = self.validate_config_and_get_id()?;
         let logs = Arc::new(LiveLogs::default());
         let output = OutputServer::start(self.client.clone(), worker.clone(), logs.clone());
         let profile = Profile {
@@ -330,7 +330,7 @@ impl Worker {
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
-        let bulk_client = self.client.sibling();
+        let bulk_client = self.client.clone_with_new_connections();
         let (started, attempts) = mpsc::unbounded();
         let (stop, stopped) = oneshot::channel();
         let is_stopping = Arc::new(AtomicBool::new(false));
@@ -435,10 +435,10 @@ impl WorkerLoop {
             }
             if protocol.is_grace_over(now) {
                 for (fence, running) in &self.running {
-                    protocol.record_steps(*fence, running.context.close_steps());
+                    protocol.record_steps(*fence, running.context.stop_accepting_steps());
                 }
             }
-            self.finish_returned(&mut protocol, now);
+            self.finish_returned_handlers(&mut protocol, now);
             for order in protocol.step(now) {
                 match order {
                     DriverAction::Call { tag, request, timeout } => {
@@ -472,7 +472,7 @@ impl WorkerLoop {
                 (tag, answer) = calls.select_next_some() => {
                     let now = clock::now();
                     if let Err(error) = &answer
-                        && let Some(warning) = outages.check(tag, error, now)
+                        && let Some(warning) = outages.warning_if_due(tag, error, now)
                     {
                         log::warn!("{warning}");
                     }
@@ -501,8 +501,8 @@ impl WorkerLoop {
     }
 
     /// A handler that has returned keeps its outcome. An abort only ends the wait for its steps.
-    fn finish_returned(&mut self, protocol: &mut WorkerProtocol, now: Moment) {
-        for fence in protocol.due_aborts(now) {
+    fn finish_returned_handlers(&mut self, protocol: &mut WorkerProtocol, now: Moment) {
+        for fence in protocol.handlers_due_for_abort(now) {
             if let Some(context) = self.running.get(&fence).map(|it| it.context.context())
                 && let Some((mut verdict, next)) = context.scope().take_outcome()
             {

@@ -42,7 +42,12 @@ pub(super) struct OutageWarnings {
 
 impl OutageWarnings {
     /// Returns the warning for a failed call, if one is due.
-    pub(super) fn check(&mut self, tag: CallTag, error: &Error, now: Moment) -> Option<String> {
+    pub(super) fn warning_if_due(
+        &mut self,
+        tag: CallTag,
+        error: &Error,
+        now: Moment,
+    ) -> Option<String> {
         let is_report = tag == CallTag::Report;
         let is_outage = error.refusal().is_none() || error.is_retryable();
         if !(is_report || matches!(tag, CallTag::Register { .. }))
@@ -85,10 +90,13 @@ mod tests {
     #[test]
     fn an_outage_is_reported_every_thirty_seconds() {
         let (mut warnings, error) = (OutageWarnings::default(), Error::NoLeader(Box::default()));
-        assert_eq!(warnings.check(CallTag::Progress { fence: Fence(1) }, &error, Moment(0)), None);
-        let warning = warnings.check(CallTag::Report, &error, Moment(0)).unwrap();
+        assert_eq!(
+            warnings.warning_if_due(CallTag::Progress { fence: Fence(1) }, &error, Moment(0)),
+            None
+        );
+        let warning = warnings.warning_if_due(CallTag::Report, &error, Moment(0)).unwrap();
         assert!(warning.starts_with("the worker cannot report its results"), "{warning}");
-        assert_eq!(warnings.check(CallTag::Report, &error, Moment(29_999)), None);
-        assert!(warnings.check(CallTag::Report, &error, Moment(30_000)).is_some());
+        assert_eq!(warnings.warning_if_due(CallTag::Report, &error, Moment(29_999)), None);
+        assert!(warnings.warning_if_due(CallTag::Report, &error, Moment(30_000)).is_some());
     }
 }

@@ -76,7 +76,7 @@ async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) ->
         let leader = client.known_leader();
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
         // for the first answer.
-        let (response_client, worker) = (client.sibling(), worker.clone());
+        let (response_client, worker) = (client.clone_with_new_connections(), worker.clone());
         let (source, window) = (Arc::clone(&source), Mutex::default());
         let reader = Arc::new(Reader { response_client, worker, source, window });
         // A deposed or frozen leader would hold the poll until it times out.

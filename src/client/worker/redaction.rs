@@ -52,8 +52,14 @@ pub(super) fn redact(text: &str) -> String {
             continue;
         }
         let (before, rest) = lowercase.split_at(at);
-        let rules =
-            [user_info, query_value, assigned_value, header_value, quoted_value, bearer_token];
+        let rules = [
+            match_url_user_info,
+            match_query_secret,
+            match_assigned_secret,
+            match_header_secret,
+            match_quoted_secret,
+            match_bearer_token,
+        ];
         match rules
             .into_iter()
             .find_map(|rule| rule(before, rest))
@@ -70,14 +76,14 @@ pub(super) fn redact(text: &str) -> String {
 }
 
 /// Matches `https://SECRET@host`. Like the other rules, returns the secret that `rest` starts with.
-fn user_info<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_url_user_info<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     before.strip_suffix("://")?;
     let authority = rest.split(|it: char| it.is_whitespace() || "/?#\"'".contains(it)).next()?;
     Some(authority.rsplit_once('@')?.0)
 }
 
 /// Matches `?api_key=SECRET`.
-fn query_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_query_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     let name = before.strip_suffix('=')?;
     NAMES.iter().chain(&QUERY_NAMES).find(|ending| name.ends_with(**ending))?;
     let is_in_name = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
@@ -86,7 +92,7 @@ fn query_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
 }
 
 /// Matches `password=SECRET`.
-fn assigned_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_assigned_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     let name = before.strip_suffix('=')?;
     NAMES.iter().find(|ending| name.ends_with(**ending))?;
     first_word(rest).filter(|value| !value.starts_with(['[', '\\']))
@@ -97,7 +103,7 @@ fn first_word(text: &str) -> Option<&str> {
 }
 
 /// Matches `X-Api-Key: SECRET`, up to a quote or the end of the line.
-fn header_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_header_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     if rest.starts_with([' ', '[']) {
         return None;
     }
@@ -108,7 +114,7 @@ fn header_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
 
 /// Matches `password: "SECRET"`, `"password":"SECRET"` and `password='SECRET'`. The quotes may be
 /// escaped, as in nested JSON, and the value may be the first item of a list.
-fn quoted_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_quoted_secret<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     let quote = before.chars().next_back().filter(|it| QUOTES.contains(it))?;
     let name = before.strip_suffix(quote)?.trim_end_matches('\\').trim_end_matches([' ', '[']);
     let name = name.strip_suffix([':', '='])?;
@@ -118,7 +124,7 @@ fn quoted_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
 }
 
 /// Matches `Bearer SECRET`.
-fn bearer_token<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+fn match_bearer_token<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     before.strip_suffix("bearer ")?;
     let token =
         rest.split(|it: char| !it.is_ascii_alphanumeric() && !"_.~+/=-".contains(it)).next();

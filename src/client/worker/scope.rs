@@ -89,7 +89,7 @@ impl Scope {
         &self,
         handler: impl Future<Output = (Verdict, NextStep)>,
     ) -> (Verdict, NextStep) {
-        let result = self.run_as(Caller::Handler, handler).await;
+        let result = self.run_attributed_to(Caller::Handler, handler).await;
         if self.state().is_incomplete {
             // The handler has given up on a step that was held back. The worker will abandon it.
             self.state().may_continue = false;
@@ -115,7 +115,11 @@ impl Scope {
     }
 
     /// Attributes the steps that `code` calls to `caller`.
-    pub(super) async fn run_as<T>(&self, caller: Caller, code: impl Future<Output = T>) -> T {
+    pub(super) async fn run_attributed_to<T>(
+        &self,
+        caller: Caller,
+        code: impl Future<Output = T>,
+    ) -> T {
         let mut code = pin!(code);
         poll_fn(|cx| {
             let _entered = self.enter(caller);
@@ -124,7 +128,7 @@ impl Scope {
         .await
     }
 
-    /// Like [`Scope::run_as`], for code that blocks.
+    /// Like [`Scope::run_attributed_to`], for code that blocks.
     pub(super) fn enter(&self, caller: Caller) -> CallerGuard {
         CallerGuard(CALLER.replace(Some((caller, self.address()))))
     }

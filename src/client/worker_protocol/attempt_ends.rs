@@ -82,7 +82,7 @@ impl WorkerProtocol {
             return self.finish_stopping(fence, Some(verdict));
         }
         if let Some(report) = self.progress.take_final_update(fence, now) {
-            self.call_progress(report);
+            self.send_progress_request(report);
         }
         if let Some(attempt) = self.remove(fence) {
             self.queue_report(fence, &attempt, verdict, next);
@@ -216,7 +216,7 @@ impl WorkerProtocol {
         for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
             let progress = self.progress.take_final_update(fence, now);
             self.abandon(fence, Interruption::TimedOut(timeout), Some(kill_at));
-            progress.into_iter().for_each(|report| self.call_progress(report));
+            progress.into_iter().for_each(|report| self.send_progress_request(report));
         }
     }
 
@@ -254,7 +254,7 @@ impl WorkerProtocol {
         self.abandon(fence, why, Some(now));
         self.stopping.entry(fence).and_modify(|ending| ending.is_awaited = true);
         // Leased attempts need the next registration, which keeps the dying commands too.
-        let is_urgent = why == Interruption::LeaseExpired && self.runs_leased_attempt();
+        let is_urgent = why == Interruption::LeaseExpired && self.is_leased_attempt_running();
         self.reassign_not_before =
             Some(now.after(if is_urgent { STOP_MARGIN } else { EXIT_TIMEOUT }));
     }
@@ -263,7 +263,8 @@ impl WorkerProtocol {
         let running = self.running.get(&fence).map(|it| &it.attempt);
         let attempt = running.or(self.stopping.get(&fence).map(|it| &it.attempt));
         let stopped = attempt.filter(|_| why == Interruption::WorkerStopped);
-        if stopped.and_then(|it| self.steps_deadline(it)).is_some_and(|end| now < end) {
+        if stopped.and_then(|it| self.running_steps_wait_deadline(it)).is_some_and(|end| now < end)
+        {
             return;
         }
         if let Some(attempt) = stopped.filter(|it| it.steps != Steps::Unused) {
@@ -283,7 +284,7 @@ impl WorkerProtocol {
         if let Some(RunningAttempt { attempt, .. }) = self.running.remove(&fence) {
             self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
             self.progress.remove(fence);
-            self.make_room_for_stopping();
+            self.evict_oldest_stopping_if_full();
             let ending = StoppingAttempt {
                 attempt,
                 why,
@@ -305,7 +306,7 @@ impl WorkerProtocol {
         }
     }
 
-    fn make_room_for_stopping(&mut self) {
+    fn evict_oldest_stopping_if_full(&mut self) {
         if self.profile.runs == RunnerKind::Handlers
             && self.stopping.len() >= STOPPING_HANDLERS_MAX
             && let Some(oldest) = self.stopping.keys().next().copied()
@@ -319,7 +320,7 @@ impl WorkerProtocol {
 
     /// Returns whether an abandoned attempt delays a shutdown. Once the shutdown `is_late`, only a
     /// handler that is about to be reported does.
-    pub(super) fn awaits_stopping_attempt(&self, is_late: bool) -> bool {
+    pub(super) fn stopping_attempt_blocks_exit(&self, is_late: bool) -> bool {
         self.stopping.values().any(|ending| match self.profile.runs {
             RunnerKind::Commands => !is_late,
             RunnerKind::Handlers if ending.is_withdrawn() => {

@@ -46,7 +46,7 @@ impl WorkerProtocol {
     }
 
     /// Returns when the next leased attempt must stop.
-    pub(super) fn next_expiry(&self) -> Option<Moment> {
+    pub(super) fn next_attempt_lease_expiry(&self) -> Option<Moment> {
         self.leased_attempts().map(|(_, overtime)| self.lease_end.after(overtime.stop)).min()
     }
 
@@ -66,7 +66,7 @@ impl WorkerProtocol {
     }
 
     /// Returns whether a leased attempt is running, or still has time to stop.
-    pub(super) fn runs_leased_attempt(&self) -> bool {
+    pub(super) fn is_leased_attempt_running(&self) -> bool {
         let running = self.running.values().map(|it| &it.attempt);
         let has_time = |it: &&StoppingAttempt| it.kill_at.is_none_or(|at| self.stepped_at < at);
         let ending = self.stopping.values().filter(has_time).map(|it| &it.attempt);
@@ -74,9 +74,9 @@ impl WorkerProtocol {
     }
 
     /// Returns whether the cluster may be waiting for a leased attempt or for its report.
-    pub(super) fn has_leased_attempt(&self) -> bool {
+    pub(super) fn has_unsettled_leased_attempt(&self) -> bool {
         let is_valid = |it: &Overtime| self.stepped_at < self.lease_end.after(it.kill);
-        self.runs_leased_attempt() || self.leased_reports.values().any(is_valid)
+        self.is_leased_attempt_running() || self.leased_reports.values().any(is_valid)
     }
 
     /// Returns the attempts for the next registration to keep. If there are too many, only reports

@@ -26,7 +26,7 @@ const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
     /// `JobSource::LongPoll`.
-    pub(super) fn reserve(&mut self, now: Moment) {
+    pub(super) fn long_poll_for_jobs(&mut self, now: Moment) {
         let has_room = self.session.waiting.len() < self.slots();
         if self.profile.source != JobSource::LongPoll
             || !has_room
@@ -42,7 +42,11 @@ impl WorkerProtocol {
             wait_ms: RESERVE_MS,
         };
         let timeout = Duration::from_millis(RESERVE_MS).saturating_add(CALL_TIMEOUT);
-        self.call(CallTag::Reserve { incarnation: self.incarnation }, request, timeout);
+        self.queue_outgoing_request(
+            CallTag::Reserve { incarnation: self.incarnation },
+            request,
+            timeout,
+        );
     }
 
     pub(super) fn on_reserve_response(&mut self, answer: Result<Reply, Error>, now: Moment) {
@@ -51,7 +55,7 @@ impl WorkerProtocol {
         };
         let pause = if assignments.is_empty() { RESERVE_PAUSE } else { Duration::ZERO };
         self.session.reserve_backoff = Backoff::due_at(now.after(pause));
-        assignments.into_iter().for_each(|assignment| self.receive(assignment));
+        assignments.into_iter().for_each(|assignment| self.accept_new_assignment(assignment));
         // Waiting jobs outnumber the free slots only if the leader has withdrawn a job. The
         // heartbeat response identifies the withdrawn job.
         if self.free_slots() < self.session.waiting.len() {
@@ -60,7 +64,7 @@ impl WorkerProtocol {
     }
 
     /// Accepts an assignment for this incarnation, unless it is a duplicate.
-    pub(crate) fn receive(&mut self, assignment: Assignment) {
+    pub(crate) fn accept_new_assignment(&mut self, assignment: Assignment) {
         let assignment = Attempt::from(assignment);
         if assignment.fence <= self.session.received {
             return;
@@ -96,7 +100,7 @@ impl WorkerProtocol {
         }
         let mut index = 0;
         while let Some(waiting) = self.session.waiting.get(index) {
-            let obstacle = self.start_blocker(&waiting.assignment);
+            let obstacle = self.reason_to_delay_start(&waiting.assignment);
             let is_due = match self.session.waiting.get_mut(index).filter(|_| obstacle.is_some()) {
                 Some(waiting) => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
                 None => self.free_slots() > 0,
@@ -107,14 +111,16 @@ impl WorkerProtocol {
                     log::warn!("returning job {}: {why}", assignment.id);
                     self.report_unstarted(assignment.fence, &attempt, why);
                 }
-                (Some(WaitingAttempt { assignment, .. }), None) => self.start_one(assignment, now),
+                (Some(WaitingAttempt { assignment, .. }), None) => {
+                    self.start_assigned_attempt(assignment, now)
+                }
                 (None, _) => index += 1,
             }
         }
     }
 
     /// Says why a job must wait for an attempt that the cluster considers over.
-    fn start_blocker(&self, assignment: &Attempt) -> Option<&'static str> {
+    fn reason_to_delay_start(&self, assignment: &Attempt) -> Option<&'static str> {
         if self.jobs.contains(&assignment.id) {
             return Some("an earlier attempt was still running on its worker");
         }
@@ -133,7 +139,7 @@ impl WorkerProtocol {
             .then_some("another job was still using its device")
     }
 
-    fn start_one(&mut self, assignment: Attempt, now: Moment) {
+    fn start_assigned_attempt(&mut self, assignment: Attempt, now: Moment) {
         let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == RunnerKind::Handlers);
         let timeout = timeout.map(Duration::from_millis);
         let running = RunningAttempt {

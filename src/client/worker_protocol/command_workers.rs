@@ -25,7 +25,7 @@ impl WorkerProtocol {
     }
 
     /// Returns when an abandoned command must be killed at the latest, if it has such a deadline.
-    pub(crate) fn kill_at(&self, fence: Fence) -> Option<Moment> {
+    pub(crate) fn forced_kill_deadline(&self, fence: Fence) -> Option<Moment> {
         self.stopping.get(&fence)?.kill_at
     }
 
@@ -35,7 +35,7 @@ impl WorkerProtocol {
     }
 
     /// Returns the lowest fencing token among the jobs that are waiting for a slot.
-    pub(crate) fn first_waiting(&self) -> Option<Fence> {
+    pub(crate) fn lowest_waiting_fence(&self) -> Option<Fence> {
         self.session.waiting.front().map(|it| it.assignment.fence)
     }
 
@@ -46,7 +46,7 @@ impl WorkerProtocol {
     }
 
     /// Like [`WorkerProtocol::stop`], but the driver must stop the commands itself before `cutoff`.
-    pub(crate) fn stop_commands(&mut self, grace_end: Moment, cutoff: Moment) {
+    pub(crate) fn begin_shutdown_with_cutoff(&mut self, grace_end: Moment, cutoff: Moment) {
         self.stop.get_or_insert(Shutdown { cutoff, ..Shutdown::new(StopReason::Asked, grace_end) });
     }
 
@@ -96,13 +96,17 @@ impl WorkerProtocol {
     }
 
     /// Returns the other unacknowledged reports, which an earlier release would misread.
-    pub(crate) fn unreported_returns(&self) -> Vec<AttemptReport> {
+    pub(crate) fn unreported_non_plain_reports(&self) -> Vec<AttemptReport> {
         self.pending_reports().filter(|report| !report.is_plain()).cloned().collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,
     /// the worker sends the reports and deregisters the old incarnations.
-    pub(crate) fn inherit(&mut self, deregistering: Vec<Incarnation>, reports: Vec<AttemptReport>) {
+    pub(crate) fn inherit_from_previous_process(
+        &mut self,
+        deregistering: Vec<Incarnation>,
+        reports: Vec<AttemptReport>,
+    ) {
         self.deregistering = deregistering;
         self.outbox = reports.into();
     }

@@ -51,7 +51,7 @@ impl WorkerProtocol {
             || self.session.register_backoff.in_flight
     }
 
-    pub(super) fn check_lease(&mut self, now: Moment) {
+    pub(super) fn abandon_if_lease_expired(&mut self, now: Moment) {
         // After a guard crash, no job is running. Keep the incarnation, because it still has to
         // release its jobs.
         if self.lease_deadline().is_some_and(|end| end <= now) && !self.session.has_crashed {
@@ -66,7 +66,7 @@ impl WorkerProtocol {
     /// Registers the worker. The previous incarnations must first stop their commands, send their
     /// reports and deregister.
     pub(super) fn register(&mut self, now: Moment) {
-        if self.reassign_not_before.is_some() || self.must_report_first() {
+        if self.reassign_not_before.is_some() || self.must_report_before_register() {
             return;
         }
         if let Some(leaver) = self.deregistering.last() {
@@ -84,7 +84,7 @@ impl WorkerProtocol {
             ),
             None => Request::RegisterWorker(registration),
         };
-        self.call(tag, request, CALL_TIMEOUT);
+        self.queue_outgoing_request(tag, request, CALL_TIMEOUT);
     }
 
     fn process_info(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
@@ -107,7 +107,7 @@ impl WorkerProtocol {
     /// Repeats the registration while jobs run on a cluster without long leases, because the
     /// cluster's level may have risen. An idle worker adds no log entries, unless a job could be
     /// waiting for its resources.
-    fn declare_process(&mut self) {
+    fn reregister_for_long_leases(&mut self) {
         let is_wanted = !self.running.is_empty() || !self.profile.resources.is_empty();
         let is_busy = !self.supports_leases && is_wanted && !self.rejects_jobs();
         let count = &mut self.session.busy_heartbeats;
@@ -119,7 +119,7 @@ impl WorkerProtocol {
                 self.registration(),
                 self.process_info(secret, Vec::new()),
             );
-            self.call(
+            self.queue_outgoing_request(
                 CallTag::DeclareProcess { incarnation: self.incarnation },
                 request,
                 CALL_TIMEOUT,
@@ -154,7 +154,7 @@ impl WorkerProtocol {
                     self.renew_lease(sent);
                 }
             }
-            Err(error) if is_incarnation_ended(&error) => self.on_superseded(&error, now),
+            Err(error) if is_incarnation_ended(&error) => self.on_incarnation_ended(&error, now),
             Err(error)
                 if self.has_registered
                     && is_denied(&error)
@@ -163,7 +163,7 @@ impl WorkerProtocol {
                 self.denied_at.get_or_insert(now);
                 self.session.register_backoff.on_failure(now, &mut self.rng);
             }
-            Err(error) if self.is_final(&error) => {
+            Err(error) if self.should_stop_retrying(&error) => {
                 log::error!("worker {} is stopping: {error}", self.profile.worker);
                 self.abandon_all(Interruption::WorkerStopped, now);
                 self.exit_reason = Some(StopReason::Refused(error));
@@ -212,7 +212,7 @@ impl WorkerProtocol {
         let held = if lists_jobs { self.next_heartbeat_jobs() } else { Vec::new() };
         let request = Request::Heartbeat { worker, incarnation, draining, held };
         let tag = CallTag::Heartbeat { incarnation, sent: now, draining };
-        self.call(tag, request, self.profile.timing.lease);
+        self.queue_outgoing_request(tag, request, self.profile.timing.lease);
         self.send_extensions();
     }
 
@@ -248,7 +248,9 @@ impl WorkerProtocol {
             Ok(Reply::LeasesRenewed { intake, withdrawn, leases, .. }) => {
                 (intake, withdrawn, leases)
             }
-            Err(error) if is_incarnation_ended(&error) => return self.on_superseded(&error, now),
+            Err(error) if is_incarnation_ended(&error) => {
+                return self.on_incarnation_ended(&error, now);
+            }
             Ok(_) | Err(_) => return self.schedule_heartbeat_by(now.after(HEARTBEAT_RETRY)),
         };
         self.short_incarnations = 0;
@@ -263,7 +265,7 @@ impl WorkerProtocol {
             self.withdraw(fence, Abandoned::from_status(status), now);
         }
         leases.into_iter().for_each(|lease| self.extend_leases(lease));
-        self.declare_process();
+        self.reregister_for_long_leases();
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.
@@ -277,11 +279,11 @@ impl WorkerProtocol {
 
     /// Handles the end of this incarnation. Either the worker was declared lost, or another process
     /// registered with the same name.
-    fn on_superseded(&mut self, error: &Error, now: Moment) {
+    fn on_incarnation_ended(&mut self, error: &Error, now: Moment) {
         let named = error.refusal().and_then(|refusal| refusal.incarnation);
         // A heartbeat reached the leader after the leave request.
         if self.deregister_backoff.in_flight {
-            return self.next_incarnation(named);
+            return self.advance_to_next_incarnation(named);
         }
         // If two live workers share a name, the older worker sees a higher incarnation and must
         // stop. If it registered again instead, the two workers would keep replacing each other.
@@ -333,16 +335,16 @@ impl WorkerProtocol {
         // earlier incarnations have already lost their jobs.
         let is_in_order = self.is_registered() && !self.session.has_crashed;
         self.abandoned_incarnation = is_in_order.then_some(self.incarnation);
-        self.next_incarnation(named);
+        self.advance_to_next_incarnation(named);
     }
 
     /// Ends an incarnation after its guard died. The worker first releases the jobs that did not
     /// cause the crash, so that they do not lose an attempt.
-    pub(super) fn finish_crash(&mut self) {
+    pub(super) fn end_crashed_incarnation(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
         if *has_crashed && *known_draining && released.is_empty() && !self.has_pending_returns() {
             assert!(self.running.is_empty(), "jobs are running after their guard died");
-            self.next_incarnation(None);
+            self.advance_to_next_incarnation(None);
             // Only a registration ends leased attempts at once, so even a stopping worker sends it.
             if self.supports_leases && self.stop.is_some() {
                 self.session.registration = RegistrationState::Uncertain;
@@ -350,7 +352,7 @@ impl WorkerProtocol {
         }
     }
 
-    pub(super) fn next_incarnation(&mut self, named: Option<Incarnation>) {
+    pub(super) fn advance_to_next_incarnation(&mut self, named: Option<Incarnation>) {
         self.return_all_waiting("its worker lost contact with the leader");
         self.incarnation = self.incarnation.next(named, self.rng.u64(..));
         self.session = Session::default();

@@ -374,7 +374,7 @@ impl WorkerProtocol {
         self.stepped_at = now;
         if self.exit_reason.is_none() {
             // Check the lease first: a worker that was frozen must not start any job.
-            self.check_lease(now);
+            self.abandon_if_lease_expired(now);
             self.expire_leases(now);
             let is_awaited = || self.stopping.values().any(|ending| ending.is_awaited);
             self.reassign_not_before =
@@ -382,14 +382,14 @@ impl WorkerProtocol {
             self.abandon_timed_out(now);
             self.report_overdue_handlers(now);
             self.start_waiting(now);
-            self.finish_crash();
+            self.end_crashed_incarnation();
             self.send_progress(now);
-            self.forward_returns(now);
+            self.move_job_returns_to_outbox(now);
             self.send_reports(now);
             self.stop_if_drained(now);
             match self.stop {
                 Some(_) => self.advance_shutdown(now),
-                None if self.is_registered() => self.reserve(now),
+                None if self.is_registered() => self.long_poll_for_jobs(now),
                 None => self.register(now),
             }
             self.release_unreported(now);
@@ -411,10 +411,10 @@ impl WorkerProtocol {
             &self.deregister_backoff,
         ];
         let timeouts = self.running.values().map(|it| it.timeout.map(|(at, _)| at));
-        let steps = self.running.values().map(|it| self.steps_deadline(&it.attempt));
+        let steps = self.running.values().map(|it| self.running_steps_wait_deadline(&it.attempt));
         let overdue = self.stopping.values().map(StoppingAttempt::report_at);
         let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
-        let leases = [self.lease_deadline(), self.next_expiry()];
+        let leases = [self.lease_deadline(), self.next_attempt_lease_expiry()];
         let others = [Some(*heartbeat_due), self.reassign_not_before, self.progress.wake_at()];
         let stop = self.stop.iter().flat_map(Shutdown::deadlines);
         let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
@@ -462,15 +462,16 @@ impl WorkerProtocol {
     /// the cause (such as a bad certificate) can be fixed while the node is running.
     ///
     /// A rejected token may be replaced too, so a leased attempt waits for that within its lease.
-    fn is_final(&self, error: &Error) -> bool {
+    fn should_stop_retrying(&self, error: &Error) -> bool {
         let is_about_token = |code| matches!(code, Code::Unauthenticated | Code::PermissionDenied);
         let awaits_token = || {
-            error.refusal().is_some_and(|it| is_about_token(it.code)) && self.has_leased_attempt()
+            error.refusal().is_some_and(|it| is_about_token(it.code))
+                && self.has_unsettled_leased_attempt()
         };
         !error.is_retryable() && self.profile.source == JobSource::LongPoll && !awaits_token()
     }
 
-    fn call(&mut self, ask: CallTag, request: Request, timeout: Duration) {
+    fn queue_outgoing_request(&mut self, ask: CallTag, request: Request, timeout: Duration) {
         self.actions.push(DriverAction::Call { tag: ask, request, timeout });
     }
 }

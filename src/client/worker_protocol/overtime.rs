@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
-use crate::jobs::lease::{LEASE_MS_MIN, stop_times};
+use crate::jobs::lease::{LEASE_MS_MIN, stop_and_kill_offsets_ms};
 
 /// When a leased attempt must stop, counted from the end of its worker's own lease. One renewal of
 /// the worker's lease thus renews every attempt.
@@ -19,9 +19,9 @@ impl Overtime {
     /// Returns `None` for an ordinary attempt.
     pub(crate) fn new(lease_ms: Option<u64>, kill_after_ms: Option<u64>) -> Option<Self> {
         let lease_ms = lease_ms.filter(|ms| *ms > LEASE_MS_MIN)?;
-        let (ordinary_ms, _) = stop_times(LEASE_MS_MIN, 0);
+        let (ordinary_ms, _) = stop_and_kill_offsets_ms(LEASE_MS_MIN, 0);
         let (stop_ms, kill_ms) =
-            stop_times(lease_ms, kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT));
+            stop_and_kill_offsets_ms(lease_ms, kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT));
         let [stop, kill] = [stop_ms, kill_ms].map(|ms| Duration::from_millis(ms - ordinary_ms));
         Some(Self { stop, kill })
     }

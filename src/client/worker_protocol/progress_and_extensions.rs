@@ -29,7 +29,7 @@ impl WorkerProtocol {
         self.extensions.retain(|fence, _| self.running.contains_key(fence));
         let extensions: Vec<Extension> = self.extensions.values().copied().collect();
         for extension in extensions {
-            self.call(
+            self.queue_outgoing_request(
                 CallTag::Extend(extension),
                 Request::ExtendAttempt(extension),
                 self.profile.timing.lease,
@@ -59,13 +59,13 @@ impl WorkerProtocol {
 
     pub(super) fn send_progress(&mut self, now: Moment) {
         for report in self.progress.take_due(now) {
-            self.call_progress(report);
+            self.send_progress_request(report);
         }
     }
 
-    pub(super) fn call_progress(&mut self, report: ProgressReport) {
+    pub(super) fn send_progress_request(&mut self, report: ProgressReport) {
         let ask = CallTag::Progress { fence: report.fence };
-        self.call(ask, Request::ReportProgress(report), CALL_TIMEOUT);
+        self.queue_outgoing_request(ask, Request::ReportProgress(report), CALL_TIMEOUT);
     }
 
     /// Handles the response to a progress report. If the job was withdrawn, sends a heartbeat

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn final_progress_precedes_the_report() {
+    fn throttled_progress_is_flushed_once_when_the_attempt_ends() {
         let mut notes = ProgressThrottle::default();
         notes.queue_progress(JOB, Fence(1), (40, String::new()), Moment(0));
         assert_eq!(percents(&notes.take_due(Moment(0))), [40]);

@@ -64,7 +64,7 @@ impl WorkerProtocol {
     /// Between incarnations, they wait for the registration that keeps them, because the leader
     /// could assign their jobs to the incarnation that the worker has given up. A stopping worker
     /// does not wait, because it may never register again.
-    pub(super) fn forward_returns(&mut self, now: Moment) {
+    pub(super) fn move_job_returns_to_outbox(&mut self, now: Moment) {
         let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
             stop.is_deregistration_due(now)
                 || !(self.is_registered() || self.session.register_backoff.in_flight)
@@ -84,7 +84,7 @@ impl WorkerProtocol {
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
         let ask = CallTag::Release { incarnation, count: jobs.len() };
         let release = Release { worker, incarnation, jobs, leaving: false };
-        self.call(ask, Request::ReleaseJobs(release), CALL_TIMEOUT);
+        self.queue_outgoing_request(ask, Request::ReleaseJobs(release), CALL_TIMEOUT);
     }
 
     /// Handles the response to a release of the first `count` jobs.
@@ -96,7 +96,9 @@ impl WorkerProtocol {
     ) {
         // After a permanent rejection, drop the jobs. The next heartbeat shows the leader that the
         // worker no longer has them.
-        if answer.is_err_and(|error| !is_incarnation_ended(&error) && !self.is_final(&error)) {
+        if answer
+            .is_err_and(|error| !is_incarnation_ended(&error) && !self.should_stop_retrying(&error))
+        {
             return self.session.release_backoff.on_failure(now, &mut self.rng);
         }
         self.session.released.drain(..count);

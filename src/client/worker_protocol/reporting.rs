@@ -36,9 +36,9 @@ impl WorkerProtocol {
     /// does not count towards `DEFERRALS_MAX`.
     ///
     /// A leased attempt cannot wait. Its cluster keeps the reports valid.
-    pub(super) fn must_report_first(&self) -> bool {
+    pub(super) fn must_report_before_register(&self) -> bool {
         let is_due = !self.outbox.is_empty() && self.deferred_reports < DEFERRALS_MAX;
-        (self.report_backoff.in_flight || is_due) && !self.has_leased_attempt()
+        (self.report_backoff.in_flight || is_due) && !self.has_unsettled_leased_attempt()
     }
 
     /// Sends as many pending results as fit into one request.
@@ -58,7 +58,7 @@ impl WorkerProtocol {
         }
         let request = Request::reporting(self.reports_in_flight.clone());
         let timeout = CALL_TIMEOUT.saturating_add(upload_time(&request));
-        self.call(CallTag::Report, request, timeout);
+        self.queue_outgoing_request(CallTag::Report, request, timeout);
     }
 
     pub(super) fn on_report_response(&mut self, answer: Result<Reply, Error>, now: Moment) {
@@ -72,7 +72,7 @@ impl WorkerProtocol {
                     .filter_map(|(update, result)| self.handle_report_result(update, result))
                     .collect()
             }
-            Err(error) if is_below_level(&error, &reported) => {
+            Err(error) if is_next_step_unsupported(&error, &reported) => {
                 log::warn!("worker {}: {error}; reporting ordinary failures", self.profile.worker);
                 // An interruption must not become a failure. Its job is released instead.
                 let (returns, results): (Vec<_>, Vec<_>) =
@@ -81,7 +81,7 @@ impl WorkerProtocol {
                 self.session.released.extend(jobs);
                 results.into_iter().map(without_next_step).collect()
             }
-            Err(error) if self.is_final(&error) => {
+            Err(error) if self.should_stop_retrying(&error) => {
                 log::error!("worker {}: {error}; dropping its reports", self.profile.worker);
                 Vec::new()
             }
@@ -122,7 +122,7 @@ impl WorkerProtocol {
 }
 
 /// Returns whether the cluster rejected reports because it does not support next steps yet.
-fn is_below_level(error: &Error, reports: &[AttemptReport]) -> bool {
+fn is_next_step_unsupported(error: &Error, reports: &[AttemptReport]) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
         && !reports.iter().all(AttemptReport::is_plain)
 }

@@ -56,7 +56,7 @@ impl WorkerProtocol {
             return;
         }
         let is_late = self.profile.runs == RunnerKind::Handlers;
-        if !self.awaits_stopping_attempt(is_late) {
+        if !self.stopping_attempt_blocks_exit(is_late) {
             self.stop.get_or_insert(Shutdown::new(StopReason::Drained, now));
         }
     }
@@ -67,7 +67,7 @@ impl WorkerProtocol {
         if cutoff <= now {
             self.abandon_all(Interruption::WorkerStopped, now);
         }
-        if !self.running.is_empty() || self.awaits_stopping_attempt(cutoff <= now) {
+        if !self.running.is_empty() || self.stopping_attempt_blocks_exit(cutoff <= now) {
             return self.serve_during_shutdown(now);
         }
         let Some(stop) = self.stop.as_mut().filter(|_| self.reassign_not_before.is_none()) else {
@@ -78,7 +78,7 @@ impl WorkerProtocol {
             JobSource::Replica => now.after(NODE_DEREGISTER_TIMEOUT),
         });
         if deadline <= now {
-            return self.finish();
+            return self.mark_shutdown_complete();
         }
         // Deregistering releases every job, so report the verdicts first. If an attempt caused a
         // crash, it must also be counted as a failure first.
@@ -93,7 +93,7 @@ impl WorkerProtocol {
         // declared lost, and its attempts would count as failures.
         match self.registered_incarnations().last() {
             Some(leaver) => self.deregister(*leaver, now),
-            None => self.finish(),
+            None => self.mark_shutdown_complete(),
         }
     }
 
@@ -101,8 +101,8 @@ impl WorkerProtocol {
     /// job that was assigned before the leader knew of the shutdown must be returned as unstarted.
     fn serve_during_shutdown(&mut self, now: Moment) {
         if self.is_registered() && self.supports_leases {
-            self.reserve(now);
-        } else if !self.is_registered() && self.runs_leased_attempt() {
+            self.long_poll_for_jobs(now);
+        } else if !self.is_registered() && self.is_leased_attempt_running() {
             self.register(now);
         }
     }
@@ -119,7 +119,7 @@ impl WorkerProtocol {
         if self.deregister_backoff.try_begin(now) {
             let worker = self.profile.worker.clone();
             let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
-            self.call(
+            self.queue_outgoing_request(
                 CallTag::Deregister { incarnation },
                 Request::ReleaseJobs(release),
                 CALL_TIMEOUT,
@@ -133,18 +133,20 @@ impl WorkerProtocol {
         answer: Result<Reply, Error>,
         now: Moment,
     ) {
-        if answer.is_err_and(|error| !is_incarnation_ended(&error) && !self.is_final(&error)) {
+        if answer
+            .is_err_and(|error| !is_incarnation_ended(&error) && !self.should_stop_retrying(&error))
+        {
             return self.deregister_backoff.on_failure(now, &mut self.rng);
         }
         self.deregistering.retain(|leaver| *leaver != who);
         self.abandoned_incarnation = self.abandoned_incarnation.filter(|former| *former != who);
         self.deregister_backoff = Backoff::default();
         if who == self.incarnation {
-            self.next_incarnation(None);
+            self.advance_to_next_incarnation(None);
         }
     }
 
-    fn finish(&mut self) {
+    fn mark_shutdown_complete(&mut self) {
         self.exit_reason = self.stop.as_ref().map(|stop| stop.reason.clone());
     }
 }

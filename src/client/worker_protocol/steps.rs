@@ -30,17 +30,17 @@ impl WorkerProtocol {
     }
 
     /// Returns the handlers that the next step would abandon for a timeout or a shutdown.
-    pub(crate) fn due_aborts(&self, now: Moment) -> Vec<Fence> {
+    pub(crate) fn handlers_due_for_abort(&self, now: Moment) -> Vec<Fence> {
         let due = self.running.iter().filter(|(_, it)| {
             it.timeout.is_some_and(|(at, _)| at <= now)
                 || self.is_grace_over(now)
-                    && self.steps_deadline(&it.attempt).is_none_or(|at| at <= now)
+                    && self.running_steps_wait_deadline(&it.attempt).is_none_or(|at| at <= now)
         });
         due.map(|(fence, _)| *fence).collect()
     }
 
     /// Returns when a shutdown stops waiting for a handler's running steps.
-    pub(super) fn steps_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
+    pub(super) fn running_steps_wait_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
         let stop = self.stop.as_ref().filter(|_| attempt.steps == Steps::Running)?;
         Some(stop.grace_end.after(STEP_WAIT_MAX.min(attempt.kill_after() / 2)))
     }

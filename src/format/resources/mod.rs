@@ -44,7 +44,7 @@ impl FromStr for NeedList {
 }
 
 /// Explains an amount of processors such as `500m`, which Kubernetes reads as thousandths.
-pub(crate) fn thousandths_warning(name: &str, amount: &str) -> Option<String> {
+pub(crate) fn millicpu_warning(name: &str, amount: &str) -> Option<String> {
     let (name, amount) = (name.trim(), amount.trim());
     let is_processor =
         ["cpu", "core", "gpu", "thread"].iter().any(|it| name.trim_end_matches('s').ends_with(it));
@@ -63,13 +63,13 @@ impl fmt::Display for NeedList {
 }
 
 /// Parses the values of `--resource`.
-pub(crate) fn parse_declared(flags: &[String]) -> Result<Resources, String> {
+pub(crate) fn parse_resource_flags(flags: &[String]) -> Result<Resources, String> {
     let mut resources = Resources::default();
     for flag in flags {
         let (name, value) = flag.split_once('=').ok_or_else(|| {
             format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
         })?;
-        thousandths_warning(name, value).inspect(|warning| log::warn!("--resource {warning}"));
+        millicpu_warning(name, value).inspect(|warning| log::warn!("--resource {warning}"));
         let value = if name.trim() == GPU { expand_ranges(value) } else { value.to_owned() };
         if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
             return Err(format!("{name} is declared twice: list all devices in one flag"));
@@ -97,7 +97,7 @@ fn expand_ranges(list: &str) -> String {
 }
 
 /// Formats what is free, for example `gpu=1/4 mem=24GiB/120GiB`.
-pub(crate) fn format_free(resources: &WorkerResources) -> Vec<String> {
+pub(crate) fn format_free_resources(resources: &WorkerResources) -> Vec<String> {
     let each = |(name, offered): (&str, &Resource)| {
         let free = resources.free.get(name).map_or(0, Resource::amount);
         format!("{name}={}/{}", format_amount(name, free), format_amount(name, offered.amount()))
@@ -193,17 +193,18 @@ mod tests {
     #[test]
     fn thousandths_of_a_processor_are_accepted_with_a_warning() {
         for (name, amount) in [("cpu", "500m"), ("cpus", " 1500M"), ("cpu_cores", "0.5m")] {
-            assert!(thousandths_warning(name, amount).unwrap().contains("thousandths"), "{name}");
+            assert!(millicpu_warning(name, amount).unwrap().contains("thousandths"), "{name}");
         }
         for name in ["cpu", "mem", "scratch", "gpu_mem"] {
-            assert_eq!(thousandths_warning(name, "500m").is_some(), name == "cpu");
+            assert_eq!(millicpu_warning(name, "500m").is_some(), name == "cpu");
             assert_eq!(format!("{name}=500m").parse::<NeedList>().unwrap().0.get(name), 500 << 20);
         }
     }
 
     #[test]
     fn ranges_of_gpus_are_expanded() {
-        let gpus = |value: &str| parse_declared(&[format!("gpu={value}")]).map(|it| it.to_string());
+        let gpus =
+            |value: &str| parse_resource_flags(&[format!("gpu={value}")]).map(|it| it.to_string());
         for (value, expected) in
             [("0-2", "0,1,2"), ("0-1, 4-5,7", "0,1,4,5,7"), ("3-3", "3"), ("GPU-1-2", "GPU-1-2")]
         {
@@ -217,8 +218,12 @@ mod tests {
 
     #[test]
     fn a_resource_is_declared_once() {
-        assert!(parse_declared(&["gpu=0,".into(), "gpu=1,".into()]).unwrap_err().contains("twice"));
-        let resources = parse_declared(&["mem=120GiB".into(), "gpu=0,1".into()]).unwrap();
+        assert!(
+            parse_resource_flags(&["gpu=0,".into(), "gpu=1,".into()])
+                .unwrap_err()
+                .contains("twice")
+        );
+        let resources = parse_resource_flags(&["mem=120GiB".into(), "gpu=0,1".into()]).unwrap();
         assert_eq!(resources.to_string(), "gpu=0,1 mem=120GiB");
     }
 }

@@ -4,7 +4,7 @@ use schemars::Schema;
 use schemars::transform::{Transform, transform_subschemas};
 use serde_json::{Map, Value, json};
 
-/// The temporary keyword that [`keep_null`] sets.
+/// The temporary keyword that [`mark_keys_nullable`] sets.
 const KEEP_NULL: &str = "x-keep-null";
 
 /// Removes the traces of Rust from a schema and its subschemas.
@@ -58,7 +58,7 @@ impl Transform for OmitNull {
 }
 
 /// Marks an object whose optional keys can be `null`, so that [`OmitNull`] leaves it alone.
-pub(crate) fn keep_null(schema: &mut Schema) {
+pub(crate) fn mark_keys_nullable(schema: &mut Schema) {
     schema.insert(KEEP_NULL.into(), true.into());
 }
 

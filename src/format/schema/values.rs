@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     /// Expands the character class at the start of a pattern.
-    fn expand_class(pattern: &str) -> String {
+    fn expand_character_class(pattern: &str) -> String {
         let (class, _) = pattern.trim_start_matches("^[").split_once(']').unwrap();
         let marks = class.strip_prefix("A-Za-z0-9").unwrap();
         ('\0'..='\u{ff}').filter(|c| c.is_ascii_alphanumeric() || marks.contains(*c)).collect()
@@ -208,7 +208,7 @@ mod tests {
             assert!(parses(&"a".repeat(64)) && !parses(&"a".repeat(65)));
             ('\0'..='\u{ff}').filter(|c| parses(&c.to_string())).collect()
         };
-        assert_eq!(expand_class(NAME), accepted(|text| QueueName::new(text).is_ok()));
-        assert_eq!(expand_class(TAG), accepted(|text| Tag::new(text).is_ok()));
+        assert_eq!(expand_character_class(NAME), accepted(|text| QueueName::new(text).is_ok()));
+        assert_eq!(expand_character_class(TAG), accepted(|text| Tag::new(text).is_ok()));
     }
 }

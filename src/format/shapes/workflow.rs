@@ -138,7 +138,7 @@ impl From<Workflow> for WorkflowShape {
 }
 
 /// Describes completed jobs with stale inputs. Returns `None` if there are none.
-pub(crate) fn format_stale(jobs: &[JobId]) -> Option<String> {
+pub(crate) fn format_stale_input_notice(jobs: &[JobId]) -> Option<String> {
     /// Maximum number of ids in the text.
     const NAMED_MAX: usize = 5;
     let named: Vec<_> = jobs.iter().take(NAMED_MAX).map(JobId::to_string).collect();

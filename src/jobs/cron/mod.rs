@@ -146,7 +146,7 @@ impl NewCron {
         self.body
             .fault()
             .or_else(|| options.fault())
-            .or_else(|| options.origin_error())
+            .or_else(|| options.reserved_cron_option_error())
             .or_else(|| self.body.misfit(options))
     }
 
@@ -281,7 +281,7 @@ impl CronView {
     }
 
     /// Returns since when the `on_failure` command has been waiting to start, and its job.
-    pub(crate) fn pending_on_failure(&self) -> Option<(Millis, JobId)> {
+    pub(crate) fn pending_failure_command(&self) -> Option<(Millis, JobId)> {
         self.lost.health.command_pending_ms.zip(self.lost.health.watched_command)
     }
 
@@ -309,7 +309,7 @@ impl CronView {
     /// Returns a short status note, or `-` if there is nothing to report.
     pub fn note(&self, time: impl Fn(Millis) -> String) -> String {
         let stall = self.stalled_since_ms().map(|at| format!("stalled since {}", time(at)));
-        let pending = self.pending_on_failure().map(|(at, _)| time(at));
+        let pending = self.pending_failure_command().map(|(at, _)| time(at));
         let mut notes: Vec<String> = stall.into_iter().chain(self.losses(time)).collect();
         notes.extend(match (self.paused_ms, self.next_ms) {
             (Some(_), _) => Some("paused".into()),
@@ -317,7 +317,7 @@ impl CronView {
             (None, Some(_)) => self.last_error.clone(),
         });
         notes.extend(self.last_outcome().map(|it| format!("last job {}", it.describe())));
-        let command = self.lost.health.failed_command();
+        let command = self.lost.health.failed_on_failure_outcome();
         notes.extend(command.map(|it| format!("on-failure command {}", it.describe())));
         notes.extend(pending.map(|at| format!("on-failure command pending since {at}")));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }

@@ -36,7 +36,7 @@ const WORKER_TOO_OLD: &str = "/dev/null/(upgrade this worker: the job needs leve
 
 /// Returns the keys `setup` and `full_setup`. A worker below level 9 would run a command without
 /// the options that it does not know, so it sees only a setup that cannot start.
-fn encoded_setups(setup: Option<Arc<Setup>>) -> (Option<Arc<Setup>>, Option<Arc<Setup>>) {
+fn legacy_and_full_setup(setup: Option<Arc<Setup>>) -> (Option<Arc<Setup>>, Option<Arc<Setup>>) {
     if setup.as_ref().is_some_and(|setup| setup.needs_new_worker()) {
         return (Setup { chdir: Some(WORKER_TOO_OLD.into()), ..Setup::default() }.shared(), setup);
     }
@@ -69,7 +69,7 @@ macro_rules! details {
             timeout_ms: Option<u64>,
             #[serde(default, skip_serializing_if = "Option::is_none")]
             setup: Option<Arc<Setup>>,
-            /// Replaces `setup`: see [`encoded_setups`].
+            /// Replaces `setup`: see [`legacy_and_full_setup`].
             #[serde(default, skip_serializing_if = "Option::is_none")]
             full_setup: Option<Arc<Setup>>,
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -83,7 +83,7 @@ macro_rules! details {
                 let Attempt { id, queue, attempt, fence, timeout_ms, setup, clean, details, body } =
                     whole;
                 let JobDetails { $($name,)* } = details;
-                let (setup, full_setup) = encoded_setups(setup);
+                let (setup, full_setup) = legacy_and_full_setup(setup);
                 Self {
                     id, queue, attempt, fence, timeout_ms, setup, full_setup, clean, $($name,)* body
                 }

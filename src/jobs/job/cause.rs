@@ -93,7 +93,7 @@ mod tests {
     const SAMPLES: &str = include_str!("../../../tests/support/causes.txt");
 
     #[test]
-    fn stored_errors_have_their_causes() {
+    fn sample_error_messages_are_classified_by_cause() {
         for line in SAMPLES.lines().filter(|line| !line.starts_with('#')) {
             let (cause, rest) = line.split_once(' ').unwrap();
             let (code, error) = rest.split_once(' ').unwrap();

@@ -170,7 +170,7 @@ impl NewJob {
                 let advice = "for a job, submit another job with `after` and `after_failed`";
                 return Some(format!("only a cron can have `on_failure`: {advice}"));
             }
-            let fault = options.fault().or_else(|| options.origin_error());
+            let fault = options.fault().or_else(|| options.reserved_cron_option_error());
             fault.or_else(|| self.body.misfit(options)).or_else(|| {
                 let id = self.id;
                 let is_own = options.after.contains(id);

@@ -65,7 +65,9 @@ impl DetailedExplanation {
                 describe_prerequisite(*job, *status, worker.as_ref(), *more)
             }
             JobReason::Batch { .. } if self.has_reason("array") => WAITS_FOR_ELEMENTS.into(),
-            JobReason::Batch { open, submitted, is_closed } => batch(*open, *submitted, *is_closed),
+            JobReason::Batch { open, submitted, is_closed } => {
+                describe_batch_wait(*open, *submitted, *is_closed)
+            }
             JobReason::Paused { since_ms } => {
                 format!("Queue '{queue}' has been paused for {}.", ago(since_ms))
             }
@@ -81,15 +83,14 @@ impl DetailedExplanation {
             }
             JobReason::NoWorkerWithTags { tags, missing, workers } => {
                 let serve = format_count(*workers, "live worker runs", "live workers run");
+                let none_has = format!("{serve} this kind of job, but none has");
                 let names: Vec<&str> = tags.as_slice().iter().map(Tag::as_str).collect();
                 if missing.is_empty() {
                     let all = names.join(", ");
-                    return format!(
-                        "{serve} this kind of job, but none has all of its tags: {all}."
-                    );
+                    return format!("{none_has} all of its tags: {all}.");
                 }
                 let lack: Vec<&str> = missing.iter().map(Tag::as_str).collect();
-                format!("{serve} this kind of job, but none has {}.", lack.join(", or "))
+                format!("{none_has} {}.", lack.join(", or "))
             }
             JobReason::AtLimit { running, limit } => {
                 format!("Queue '{queue}' is at its limit: {running} of {limit} jobs are running.")
@@ -136,7 +137,7 @@ impl DetailedExplanation {
                     None => format!(", before attempt {attempt} started"),
                 };
                 let how = format_result(*exit_code, error.as_deref());
-                format!("It {} {} ago{by}{how}.", self.status.as_str_past(), ago(since_ms))
+                format!("It {} {} ago{by}{how}.", self.status.as_past_tense_str(), ago(since_ms))
             }
             worded_reason!(text) => text.clone(),
             JobReason::Unknown(keys) => keys.text.clone(),
@@ -145,7 +146,7 @@ impl DetailedExplanation {
 }
 
 impl Status {
-    fn as_str_past(self) -> &'static str {
+    fn as_past_tense_str(self) -> &'static str {
         match self {
             Self::Cancelled => "was cancelled",
             Self::Pending | Self::Running | Self::Completed | Self::Failed => self.as_str(),
@@ -194,7 +195,7 @@ fn describe_prerequisite(
     format!("It is waiting for job {job} ({is}){more}.{advice}")
 }
 
-fn batch(open: u64, submitted: u64, is_closed: bool) -> String {
+fn describe_batch_wait(open: u64, submitted: u64, is_closed: bool) -> String {
     let of = format_count(submitted, "job", "jobs");
     match (open, is_closed) {
         (0, false) => "It is waiting for its batch to be closed (raftq batch close).".into(),

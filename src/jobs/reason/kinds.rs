@@ -63,7 +63,7 @@ macro_rules! reasons {
             }
 
             /// Returns `None` if the name is unknown or a required key is missing.
-            fn known(keys: ReasonKeys) -> Option<Self> {
+            fn from_known_keys(keys: ReasonKeys) -> Option<Self> {
                 Some(match keys.reason.as_str() {
                     $($name => Self::$computed $({
                         $($key: Value::of(keys.$key $(.or(Some($default)))?)?),*
@@ -234,7 +234,7 @@ impl<T> Value<T> for Option<T> {
 
 impl From<ReasonKeys> for JobReason {
     fn from(keys: ReasonKeys) -> Self {
-        Self::known(keys.clone()).unwrap_or_else(|| Self::Unknown(Box::new(keys)))
+        Self::from_known_keys(keys.clone()).unwrap_or_else(|| Self::Unknown(Box::new(keys)))
     }
 }
 
@@ -266,7 +266,7 @@ impl JobReason {
 
     /// Returns whether the job cannot start until another job is retried.
     #[cfg(feature = "server")]
-    pub(crate) fn needs_retry(&self) -> bool {
+    pub(crate) fn awaits_retry_of_other_job(&self) -> bool {
         matches!(
             self,
             Self::After { status: Some(Status::Failed | Status::Cancelled), .. }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_or_incomplete_reason_keeps_its_keys() {
+    fn unknown_or_incomplete_reason_round_trips_as_unknown() {
         for name in ["moon_phase", "delayed", "group_held"] {
             let keys = ReasonKeys { workers: Some(3), ..reason_keys(name) };
             let reason = JobReason::from(keys.clone());

@@ -348,14 +348,14 @@ mod tests {
     }
 
     #[test]
-    fn a_comma_or_a_letter_declares_devices() {
+    fn value_with_a_comma_or_letter_parses_as_a_device_list() {
         let devices = |text: &str| text.parse::<Resource>().unwrap().devices().join("|");
         assert_eq!(["0,1", "0,", "0, 0", "GPU-8a2f"].map(devices), ["0|1", "0", "0|0", "GPU-8a2f"]);
         assert_eq!("4".parse(), Ok(Resource::Amount(4)));
     }
 
     #[test]
-    fn declarations_are_limited() {
+    fn invalid_resource_declarations_are_rejected() {
         assert_eq!(validation_error("gpu", &"0,".repeat(DEVICES_MAX)), "");
         assert_eq!(validation_error("mem", "1MiB"), "");
         for (name, text, expected) in [

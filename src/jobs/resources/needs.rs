@@ -152,7 +152,7 @@ impl Size {
         self.extra_slots.saturating_add(1)
     }
 
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn is_one_slot_without_needs(&self) -> bool {
         self.extra_slots == 0 && self.needs.is_empty()
     }
 

@@ -75,7 +75,7 @@ impl JobTokens {
 
     /// Returns the job id in a token, without verifying the token.
     pub(super) fn unverified_job_id(token: &Secret) -> Option<JobId> {
-        token_format::first_number(token).map(|number| JobId(number.to_be_bytes()))
+        token_format::decode_first_secret_number(token).map(|number| JobId(number.to_be_bytes()))
     }
 
     pub(crate) fn issue(&self, AttemptId { job, fence }: AttemptId) -> Secret {

@@ -33,11 +33,11 @@ pub(in crate::net) async fn authenticate(
     let Some(token) = token else { return shared.admit(caller, None) };
     let takes_token = !matches!(caller, Caller::Remote(_)) || shared.auth.trusts_others();
     if takes_token && JobTokens::is_job_token(token) {
-        return with_permit(shared.auth.pending_permits(), authenticate_job_token(ctx, token))
+        return with_permit(shared.auth.raft_wait_permits(), authenticate_job_token(ctx, token))
             .await;
     }
-    if takes_token && shared.auth.may_be_new(token) {
-        with_permit(shared.auth.pending_permits(), catch_up(ctx)).await?;
+    if takes_token && shared.auth.token_may_be_unapplied(token) {
+        with_permit(shared.auth.raft_wait_permits(), catch_up(ctx)).await?;
     }
     shared.admit(caller, Some(token))
 }
@@ -51,7 +51,7 @@ pub(in crate::net) async fn authenticate_hello(
     token: Option<&Secret>,
 ) -> Result<Arc<Pass>, Refusal> {
     match authenticate(ctx, caller, token).await {
-        Err(refusal) if refusal.code == Code::Unavailable && has_own_log(ctx) => {
+        Err(refusal) if refusal.code == Code::Unavailable && is_member_with_intact_log(ctx) => {
             let _still_behind =
                 timeout(CATCH_UP_TIMEOUT, ctx.shared.auth.wait_until_caught_up()).await;
             authenticate(ctx, caller, token).await
@@ -61,7 +61,7 @@ pub(in crate::net) async fn authenticate_hello(
 }
 
 /// Returns whether this node is a member with an intact log. Such a node catches up quickly.
-pub(in crate::net) fn has_own_log(ctx: &Ctx) -> bool {
+pub(in crate::net) fn is_member_with_intact_log(ctx: &Ctx) -> bool {
     let view = ctx.shared.view.load();
     !view.configuration.cluster.is_unknown() && !view.healing
 }
@@ -128,7 +128,7 @@ async fn running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView
 /// # Errors
 /// Returns `UNAUTHENTICATED` if the attempt is no longer running, and `PERMISSION_DENIED` for any
 /// other job.
-pub(crate) async fn check_readable(
+pub(crate) async fn check_job_token_can_read(
     ctx: &Ctx,
     attempt: AttemptId,
     mut ids: Vec<JobId>,

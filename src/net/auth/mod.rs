@@ -210,12 +210,12 @@ impl Auth {
     }
 
     /// Returns the permits that limit how many callers can wait for the Raft thread.
-    pub(super) fn pending_permits(&self) -> &Places {
+    pub(super) fn raft_wait_permits(&self) -> &Places {
         &self.pending
     }
 
     /// Identifies the caller of an accepted connection, after its first byte has arrived.
-    pub(super) fn identify(&self, stream: &Stream) -> Caller {
+    pub(super) fn identify_stream_caller(&self, stream: &Stream) -> Caller {
         let caller = Caller::identify(stream, !self.requires_token);
         if !self.trust.remote || !matches!(caller, Caller::Encrypted(_)) {
             return caller;
@@ -267,7 +267,7 @@ impl Auth {
 
     /// Returns a future that completes when the cluster starts to require tokens. Returns `None`
     /// for a trusted peer, which stays admitted.
-    pub(super) fn peer_revocation(
+    pub(super) fn peer_revocation_future(
         self: &Arc<Self>,
         caller: &Caller,
     ) -> Option<BoxFuture<'static, ()>> {
@@ -366,7 +366,7 @@ impl Auth {
         {
             (Ok(pass), _) => Ok(pass),
             // A token from another cluster is ignored if the caller does not need a token here.
-            (Err(_), Some(pass)) if state.keys.is_foreign(id) => Ok(pass),
+            (Err(_), Some(pass)) if state.keys.was_never_issued(id) => Ok(pass),
             (Err(_), _) if is_unknown && is_isolated => Err(not_ready(
                 "this node does not know the token, and cannot check it without a leader: retry, \
                  or use another node",
@@ -389,7 +389,7 @@ impl Auth {
     }
 
     /// Returns whether an unknown token might be in a log entry that is not applied yet.
-    pub(super) fn may_be_new(&self, token: &Secret) -> bool {
+    pub(super) fn token_may_be_unapplied(&self, token: &Secret) -> bool {
         let State { keys, freshness, .. } = self.state();
         let is_unknown = |id| keys.get(&id).is_none() && !keys.is_revoked(id);
         self.follows_replica
@@ -538,7 +538,7 @@ fn authenticate_token(
         let text = format!("the token {id} has expired: ask for a new one (raftq token add)");
         return Err(unauthenticated(text));
     }
-    Ok(known.to_pass())
+    Ok(known.granted_permissions())
 }
 
 #[cfg(test)]
@@ -559,7 +559,7 @@ mod tests {
             commands: false,
             expires_ms: None,
         }));
-        let keys = Keys::default().at_level(Level::FIRST, Level::NEWEST);
+        let keys = Keys::default().after_level_change(Level::FIRST, Level::NEWEST);
         let keys = Arc::new(keys.with_change(&add, Level::NEWEST, Millis(0)).unwrap());
         let auth = Auth::for_startup(Trust::default(), false, None);
         let monitors = |token| auth.admit_monitor(&Caller::Somebody, token, Millis(0)).is_some();

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn users_have_names() {
+    fn user_name_falls_back_to_the_uid() {
         assert_eq!(name_of(0), "root");
         assert_eq!(name_of(4_000_000_001), "uid 4000000001");
     }

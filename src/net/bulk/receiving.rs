@@ -98,7 +98,7 @@ async fn receive(
     let BulkMessage::Offer { term, meta, id, bytes } = first else {
         return Ok(decline_message(Term(0), "a bulk connection must start with an offer"));
     };
-    match offer_snapshot(ctx, node, dir, term, meta.clone()).await {
+    match offer_snapshot_to_raft(ctx, node, dir, term, meta.clone()).await {
         Some(Offer::Wanted) => {}
         Some(Offer::Held) => {
             let reason = "this node has already committed every entry in the snapshot".into();
@@ -140,7 +140,7 @@ fn decline_message(term: Term, reason: &str) -> BulkMessage {
 }
 
 /// Asks the Raft thread whether it wants the snapshot. Returns `None` on timeout.
-async fn offer_snapshot(
+async fn offer_snapshot_to_raft(
     ctx: &Ctx,
     from: NodeId,
     dir: DirId,

@@ -39,8 +39,12 @@ pub(super) async fn serve(
         return Err(io::Error::other(format!("node {node} is not a member")));
     }
     match message {
-        RepairMessage::FetchPayload(id) => send_copy(ctx, frames, id, StoredPart::Payload).await,
-        RepairMessage::FetchOutput(id) => send_copy(ctx, frames, id, StoredPart::Output).await,
+        RepairMessage::FetchPayload(id) => {
+            send_stored_part_to_peer(ctx, frames, id, StoredPart::Payload).await
+        }
+        RepairMessage::FetchOutput(id) => {
+            send_stored_part_to_peer(ctx, frames, id, StoredPart::Output).await
+        }
         RepairMessage::Damage(is_damaged) => {
             if let Some(status) = ctx.shared.snapshots.status() {
                 status.record_peer_report(node, is_damaged, (ctx.shared.clock)());
@@ -51,7 +55,12 @@ pub(super) async fn serve(
     }
 }
 
-async fn send_copy(ctx: &Ctx, frames: &mut Frames, id: JobId, part: StoredPart) -> io::Result<()> {
+async fn send_stored_part_to_peer(
+    ctx: &Ctx,
+    frames: &mut Frames,
+    id: JobId,
+    part: StoredPart,
+) -> io::Result<()> {
     let read = replica_queries::look(ctx, move |look| look.machine.job(id)?.read_part(part));
     let response = RepairMessage::Payload(read.await.ok().flatten());
     connection::write(frames, [response.to_frame()], ctx.config.patience.bulk).await

@@ -105,7 +105,7 @@ impl Socket {
         if read.is_ready() {
             (progress.epoch, progress.has_input) = (self.arrivals.input_epoch(), true);
         } else if !progress.has_input {
-            self.arrivals.mark_empty(read_in);
+            self.arrivals.record_empty_read(read_in);
         }
         read
     }

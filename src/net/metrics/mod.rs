@@ -26,7 +26,7 @@ macro_rules! metrics {
         }
 
         impl Metrics {
-            fn render_single(&self, page: &mut Page) {
+            fn render_scalar_metrics(&self, page: &mut Page) {
                 $(page.$kind($name, $help, &self.$field);)*
             }
         }
@@ -207,7 +207,7 @@ impl Metrics {
     #[must_use]
     pub fn render(&self, scrape: bool) -> String {
         let mut page = Page::default();
-        self.render_single(&mut page);
+        self.render_scalar_metrics(&mut page);
         let reasons = [
             ("full", &self.connections_refused),
             ("silent", &self.connections_silent),

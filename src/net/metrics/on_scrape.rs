@@ -172,7 +172,7 @@ fn render_crons(machine: &Machine, page: &mut Page) {
         "Consecutive failures of this cron's on-failure command, plus 1 while it is pending.";
     highest("cron_on_failure_errors", help, |cron| {
         let failures = cron.on_failure_outcome().map_or(0, |it| it.failures);
-        failures.saturating_add(cron.pending_on_failure().is_some().into())
+        failures.saturating_add(cron.pending_failure_command().is_some().into())
     });
     let help = "1 if this cron's jobs no longer finish or its slots are refused, otherwise 0.";
     highest("cron_stalled", help, |cron| cron.stalled_since_ms().is_some().into());

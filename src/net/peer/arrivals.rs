@@ -41,7 +41,7 @@ impl Arrivals {
     }
 
     /// Returns when the latest bytes of an incomplete message arrived from a node.
-    pub(in crate::net) fn latest_from(&self, id: NodeId) -> Option<Ticks> {
+    pub(in crate::net) fn last_partial_arrival_from(&self, id: NodeId) -> Option<Ticks> {
         self.counts().get(&Source::Link(id)).map(|count| count.changed_at)
     }
 

@@ -40,7 +40,7 @@ impl ControlQueue {
     }
 
     /// Queues a condition. Each condition also makes a link that is down dial again.
-    pub(in crate::net) fn send_condition(&self, condition: &Condition) {
+    pub(in crate::net) fn queue_condition_report(&self, condition: &Condition) {
         let _is_full = self.frames.try_send(condition.to_frame()).is_err();
     }
 
@@ -58,7 +58,8 @@ async fn maintain_link(
     is_up: Arc<AtomicBool>,
 ) {
     while let Ok(first) = queued.recv().await {
-        let Some((addr, dir)) = target.control_peer().filter(|_| first.kind == kind::CONDITION)
+        let Some((addr, dir)) =
+            target.control_link_destination().filter(|_| first.kind == kind::CONDITION)
         else {
             continue;
         };
@@ -86,7 +87,7 @@ async fn run_link(
     queued: &Receiver<Frame>,
     target: &Target,
 ) -> io::Result<()> {
-    while target.control_peer().is_some() {
+    while target.control_link_destination().is_some() {
         connection::write(&mut frames, [frame], ctx.config.patience.write).await?;
         frame = futures::select_biased! {
             _ = connection::next(&mut frames).fuse() => return Err(io::ErrorKind::BrokenPipe.into()),
@@ -114,7 +115,7 @@ pub(in crate::net) async fn serve(
                 round_trips::now_ms(),
             );
         }
-        inbox.send_condition(node, dir, condition);
+        inbox.enqueue_peer_condition(node, dir, condition);
     };
     receive(first);
     loop {

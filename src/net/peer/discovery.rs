@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn rejection_identifies_its_cluster() {
+    fn cluster_id_is_learned_from_a_handshake_rejection() {
         let log = Some(Holding { cluster: CLUSTER, ..Holding::default() });
         let refusal =
             Reject { log, ..Reject::new(Code::FailedPrecondition, "forgotten its votes") };

@@ -21,7 +21,7 @@ use crate::net::shared::Ctx;
 use crate::net::tls::CaVersion;
 use crate::raft::config::INFLIGHT_BYTES_MAX;
 use crate::raft::message::Message;
-use crate::transport::tls::tls_failure;
+use crate::transport::tls::describe_tls_failure;
 use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec, FrameError};
 use crate::wire::peer::PeerMessage;
@@ -265,7 +265,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     last_error.clear();
                     pause = Backoff(PAUSE_MIN);
                     outbox.open(socket);
-                    ctx.shared.inbox.mark_new_link();
+                    ctx.shared.inbox.signal_new_peer_link();
                     let ended = run_link(&ctx, to, frames, &outbox, version).await;
                     target.lose();
                     log::info!("the link to node {to} ended: {ended}");
@@ -307,7 +307,7 @@ fn log_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallE
         return;
     }
     match error {
-        CallError::Unreachable(cause) => match tls_failure(cause) {
+        CallError::Unreachable(cause) => match describe_tls_failure(cause) {
             Some(why) => log::error!("TLS handshake with node {to} at {addr} failed: {why}"),
             None => log::info!("node {to} at {addr} is {error_text}"),
         },
@@ -329,7 +329,7 @@ async fn run_link(
     let stream = frames.get_ref().get_ref().clone();
     let distrusted = async {
         match ctx.shared.tls.as_ref().zip(version) {
-            Some((tls, version)) => tls.wait_until_distrusted(&stream, version).await,
+            Some((tls, version)) => tls.wait_until_ca_rejects_peer(&stream, version).await,
             None => std::future::pending().await,
         }
     };

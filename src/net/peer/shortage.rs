@@ -19,18 +19,18 @@ const CHECKS_PER_REPORT: u32 = 10;
 /// Runs until the node stops.
 pub async fn tell(ctx: Arc<Ctx>) {
     loop {
-        report_while_short(&ctx).await;
+        report_until_shortage_ends(&ctx).await;
     }
 }
 
 /// Like [`tell`], but sleeps between shortages. Each message on `shortages` starts the reports.
-pub(in crate::net) async fn report_on_signal(ctx: Arc<Ctx>, shortages: Receiver<()>) {
+pub(in crate::net) async fn run_shortage_reporter(ctx: Arc<Ctx>, shortages: Receiver<()>) {
     while shortages.recv().await.is_ok() {
-        report_while_short(&ctx).await;
+        report_until_shortage_ends(&ctx).await;
     }
 }
 
-async fn report_while_short(ctx: &Ctx) {
+async fn report_until_shortage_ends(ctx: &Ctx) {
     let mut checks = 0_u32;
     loop {
         task::sleep(POLL_INTERVAL).await;

@@ -61,7 +61,7 @@ impl Target {
     }
 
     /// Returns the connected node's address and directory, if it accepts a control link.
-    pub(in crate::net) fn control_peer(&self) -> Option<(String, DirId)> {
+    pub(in crate::net) fn control_link_destination(&self) -> Option<(String, DirId)> {
         let state = self.state();
         state.connected.clone().filter(|_| state.level_max >= Level::RESILIENCE)
     }

@@ -36,7 +36,7 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
     if matches!(request, Request::SubmitJob(_)) {
         return Ok(Authorized { request, credential, is_direct: true });
     }
-    let request = rights::with_caller(pass, request);
+    let request = rights::attach_caller_if_needed(pass, request);
     let Request::By { by, request } = request else {
         return Ok(Authorized { request, credential, is_direct: true });
     };
@@ -53,7 +53,7 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
 }
 
 /// Returns whether a response only reports the outcome of a write, and reveals no stored data.
-pub(super) fn is_confirmation(answer: &Answer) -> bool {
+pub(super) fn is_write_ack_without_data(answer: &Answer) -> bool {
     let Answer::Reply(reply) = answer else { return false };
     matches!(
         reply,

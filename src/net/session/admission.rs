@@ -50,7 +50,7 @@ pub fn admit(request: &Request, view: &View) -> Result<(), Refusal> {
 
 /// Counts the request as pending if it is a proposal. Worker reports and control requests have
 /// their own lanes and are not counted.
-pub(super) fn count_proposal(
+pub(super) fn reserve_proposal_slot(
     request: &Request,
     inbox: &Inbox,
 ) -> Result<Option<PendingProposal>, Refusal> {

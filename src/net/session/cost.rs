@@ -31,7 +31,7 @@ pub(super) fn reserve_memory(ctx: &Ctx, request: &Request, bytes: usize) -> Resu
         }
         _ => {
             let counted = if bytes > SMALL_BYTES { bytes } else { 0 };
-            let hold = budget.reserve_below(counted, 2 * budget.bytes_max());
+            let hold = budget.reserve_within_limit(counted, 2 * budget.bytes_max());
             return hold.ok_or_else(|| full("too many large requests are pending on this node"));
         }
     };

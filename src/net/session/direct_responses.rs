@@ -127,7 +127,7 @@ impl FastPath for Direct {
     fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool {
         let bytes = answers.iter().try_fold(0_usize, |sum, (_, answer)| match answer {
             // Only the session knows whether the client is from an earlier release.
-            Answer::Reply(reply) if old_clients::is_unreadable(reply) => None,
+            Answer::Reply(reply) if old_clients::is_unreadable_by_old_client(reply) => None,
             Answer::Reply(reply) => sum.checked_add(reply.bytes_max()),
             Answer::Image { .. } | Answer::Look(_) | Answer::Changes(_) => None,
         });
@@ -157,7 +157,7 @@ impl Direct {
         if let Reply::Refused(refusal) = reply {
             self.metrics.refused(refusal.code);
         }
-        match reply.encode_as_node(corr, &mut FrameCodec::new(BODY_BYTES_MAX), out) {
+        match reply.encode_with_limits_marker(corr, &mut FrameCodec::new(BODY_BYTES_MAX), out) {
             Ok(()) => {
                 self.metrics.frames_sent.raise();
                 self.metrics.answers_direct.raise();

@@ -38,7 +38,7 @@ pub(super) async fn serve(
             let read_in = arrivals.begin_read(cx);
             let next = connection::poll_next(&mut frames, cx);
             if next.is_pending() && frames.read_buffer().is_empty() {
-                arrivals.mark_empty(read_in);
+                arrivals.record_empty_read(read_in);
             }
             next
         });
@@ -69,7 +69,7 @@ pub(super) async fn respond(
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),
-        request if request.written_attempt() == Some((attempt.job, attempt.fence)) => {
+        request if request.job_token_write_target() == Some((attempt.job, attempt.fence)) => {
             let pass = Arc::new(Pass::full(""));
             return Ok(forward::forward_to_leader(ctx, &pass, request.clone()).await);
         }
@@ -77,7 +77,7 @@ pub(super) async fn respond(
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
-        Request::ReadInputs(read) => return read_elements(ctx, attempt, *read).await,
+        Request::ReadInputs(read) => return read_array_element_inputs(ctx, attempt, *read).await,
         Request::ReadCheckpoints { id, name, .. } if *id == attempt.job => {
             let fence = Some(attempt.fence);
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
@@ -85,7 +85,7 @@ pub(super) async fn respond(
         }
         Request::ReadOutput(read) => return read_output(ctx, attempt, read.clone()).await,
         &Request::ReadFullOutput { id, fence, from, .. } => {
-            login::check_readable(ctx, attempt, vec![id]).await?;
+            login::check_job_token_can_read(ctx, attempt, vec![id]).await?;
             let pass = Arc::new(Pass::full(""));
             return full_output::read(Arc::clone(ctx), pass, (id, fence), from, false).await;
         }
@@ -96,7 +96,8 @@ pub(super) async fn respond(
         )
         .then(|| request.jobs()),
     };
-    login::check_readable(ctx, attempt, ids.ok_or_else(login::job_token_scope_error)?).await?;
+    login::check_job_token_can_read(ctx, attempt, ids.ok_or_else(login::job_token_scope_error)?)
+        .await?;
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
     redact(&mut reply, attempt.job);
@@ -104,12 +105,12 @@ pub(super) async fn respond(
 }
 
 /// Reads the inputs of another job, which must be an array that the attempt waits for.
-pub(crate) async fn read_elements(
+pub(crate) async fn read_array_element_inputs(
     ctx: &Arc<Ctx>,
     attempt: AttemptId,
     read: ReadInputs,
 ) -> Result<Reply, Refusal> {
-    login::check_readable(ctx, attempt, vec![read.id]).await?;
+    login::check_job_token_can_read(ctx, attempt, vec![read.id]).await?;
     let is_array = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
         machine.job(read.id).is_some_and(|job| job.is_array())
     });
@@ -120,7 +121,7 @@ pub(crate) async fn read_elements(
     let reply = replica_queries::reply(ctx, read, Duration::ZERO).await?;
     let Reply::Inputs(page) = &reply else { return Ok(reply) };
     let elements = page.inputs.iter().map(|element| element.id).collect();
-    match login::check_readable(ctx, attempt, elements).await {
+    match login::check_job_token_can_read(ctx, attempt, elements).await {
         Err(refusal) if refusal.code == Code::PermissionDenied => {
             let text = "a job token reads only the elements in the queue of their array or of its \
                         own job: run `raftq inputs ID` with a token for all queues";
@@ -136,7 +137,7 @@ async fn read_output(
     read: ReadOutput,
 ) -> Result<Reply, Refusal> {
     let id = read.id;
-    login::check_readable(ctx, attempt, vec![id]).await?;
+    login::check_job_token_can_read(ctx, attempt, vec![id]).await?;
     let reply = job_output::read(Arc::clone(ctx), Arc::new(Pass::full("")), read).await;
     if matches!(&reply, Reply::Output(output) if output.source == Source::Elsewhere) {
         return Err(Refusal::failed_precondition(format!(

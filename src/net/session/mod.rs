@@ -35,7 +35,7 @@ use crate::net::inbox::{
 };
 use crate::net::job_output;
 use crate::net::old_clients;
-use crate::net::session::access::{Authorized, authorize, is_confirmation};
+use crate::net::session::access::{Authorized, authorize, is_write_ack_without_data};
 use crate::net::session::cost::{job_count, requested_wait, response_bytes_estimate};
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
@@ -237,7 +237,7 @@ impl Reader {
             (self.revoked, self.end) = (None, Some(CloseReason::Denied));
             // Both the frames and the data in the responses may be newer than the revocation.
             turn.frames.clear();
-            turn.responses.retain(|(_, answer)| is_confirmation(answer));
+            turn.responses.retain(|(_, answer)| is_write_ack_without_data(answer));
         }
         let has_ended = is_denied || !had_ended && self.end.is_some();
         let fired = self.timer.take_if(|timer| timer.sleep.as_mut().poll(cx).is_ready()).is_some();
@@ -266,7 +266,7 @@ impl Reader {
                 }
                 Poll::Pending => {
                     if self.frames.read_buffer().is_empty() {
-                        self.arrivals.mark_empty(read_in);
+                        self.arrivals.record_empty_read(read_in);
                     }
                     break;
                 }
@@ -337,7 +337,7 @@ impl Session {
         loop {
             let now = (self.ctx.shared.clock)();
             if reader.end.is_none() {
-                unfinished.check_progress(&mut reader, now);
+                unfinished.close_if_frame_stalled(&mut reader, now);
             }
             let deadline = self.direct.in_flight().deadline();
             if let Some(deadline) = deadline {
@@ -474,10 +474,10 @@ impl Session {
         if let Reply::Refused(refusal) = reply {
             self.ctx.metrics().refused(refusal.code);
         }
-        if self.is_old_client && old_clients::is_unreadable(reply) {
+        if self.is_old_client && old_clients::is_unreadable_by_old_client(reply) {
             return self.out.push(old_clients::with_shortened_env(reply).to_frame(corr));
         }
-        self.out.push(reply.to_node_frame(corr));
+        self.out.push(reply.to_frame_with_limits_marker(corr));
     }
 
     fn reject(&mut self, corr: u32, refusal: Refusal) {
@@ -485,7 +485,7 @@ impl Session {
     }
 
     /// Rejects a request that is in flight, unless it has already timed out.
-    fn reject_tracked(&mut self, number: u32, refusal: Refusal) {
+    fn reject_in_flight_request(&mut self, number: u32, refusal: Refusal) {
         let ended = self.direct.in_flight().end(number);
         if let Some(corr) = ended {
             self.reject(corr, refusal);
@@ -526,7 +526,7 @@ impl Session {
         let Authorized { request, credential, is_direct } = authorize(&self.pass, request)?;
         self.ctx.metrics().submits.add(job_count(&request));
         let (is_relayed, proposal) = match admission::admit(&request, view) {
-            Ok(()) => (false, admission::count_proposal(&request, &self.ctx.shared.inbox)?),
+            Ok(()) => (false, admission::reserve_proposal_slot(&request, &self.ctx.shared.inbox)?),
             Err(no) if no.code == Code::NotLeader && is_direct && is_forwarded(&frame.body) => {
                 (true, None)
             }
@@ -573,10 +573,10 @@ impl Session {
     fn dispatch(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
-            self.batch_submit(job, reply, bytes, arrived);
+            self.add_submit_to_batch(job, reply, bytes, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
-            let reading = job_output::read_at_leader(ctx, pass, asked);
+            let reading = job_output::read_following_redirect(ctx, pass, asked);
             tasks::spawn(async move { reply.answer(reading.await.into()) });
         } else if let Request::ReadOutput(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
@@ -599,7 +599,7 @@ impl Session {
     }
 
     /// Adds a submit to the current batch, flushing the batch first if it is full.
-    fn batch_submit(&mut self, job: NewJob, reply: ReplyTo, bytes: usize, arrived: Ticks) {
+    fn add_submit_to_batch(&mut self, job: NewJob, reply: ReplyTo, bytes: usize, arrived: Ticks) {
         let is_full = self.submits.jobs.len() >= SUBMITS_SHARED_MAX
             || self.submits.bytes + bytes > SUBMITS_SHARED_BYTES_MAX;
         if is_full {
@@ -637,7 +637,7 @@ impl Session {
             Ask::LocalWorker { .. } => Vec::new(),
         };
         for waiter in waiters {
-            self.reject_tracked(waiter.corr, refusal.clone());
+            self.reject_in_flight_request(waiter.corr, refusal.clone());
         }
     }
 
@@ -648,7 +648,7 @@ impl Session {
             Answer::Changes(slice) => slice.reply(),
             Answer::Image { image, request } => {
                 self.queued_reads.push_back(ImageRead { number, image, request });
-                return self.read_images();
+                return self.start_queued_image_reads();
             }
             Answer::Look(_) => {
                 Reply::Refused(Refusal::internal("unexpected response from the Raft thread"))
@@ -661,13 +661,13 @@ impl Session {
         }
         if let Some(hold) = self.running_reads.remove(&number) {
             self.out_reservations.push(hold);
-            self.read_images();
+            self.start_queued_image_reads();
         }
     }
 
     /// Starts queued image reads, up to this connection's limits. Skips requests that have timed
     /// out.
-    fn read_images(&mut self) {
+    fn start_queued_image_reads(&mut self) {
         let is_free = |reading: &BTreeMap<u32, Hold>| {
             reading.len() < IMAGE_READS_MAX
                 && reading.values().map(Hold::bytes).sum::<usize>() < UNSENT_READ_BYTES_MAX
@@ -685,11 +685,11 @@ impl Session {
             let Some(hold) = self.ctx.bytes_listed.hold(bytes) else {
                 let message =
                     "too many large responses in flight; request less data, or retry later";
-                self.reject_tracked(question.number, admission::full(message));
+                self.reject_in_flight_request(question.number, admission::full(message));
                 continue;
             };
             let ImageRead { number, image, request } = question;
-            if self.read_image(number, image, request) {
+            if self.respond_from_queue_image(number, image, request) {
                 self.running_reads.insert(number, hold);
             }
         }
@@ -697,9 +697,17 @@ impl Session {
 
     /// Builds a response from a queue image on a blocking thread. That thread also drops the image,
     /// which can be just as slow. Returns whether the read started.
-    fn read_image(&mut self, number: u32, image: Box<Image>, request: Request) -> bool {
+    fn respond_from_queue_image(
+        &mut self,
+        number: u32,
+        image: Box<Image>,
+        request: Request,
+    ) -> bool {
         let Some(place) = self.ctx.images.of(&request).queue() else {
-            self.reject_tracked(number, admission::full("too many reads are waiting on this node"));
+            self.reject_in_flight_request(
+                number,
+                admission::full("too many reads are waiting on this node"),
+            );
             return false;
         };
         let reply = self.reply_to(number);
@@ -711,7 +719,7 @@ impl Session {
                 let machine = image.machine();
                 match is_old_cli {
                     true => old_clients::respond_to_old_cli(&machine, &request, &pass),
-                    false => from_image::respond_for(&machine, &request, Some(&*pass)),
+                    false => from_image::respond_within_scope(&machine, &request, Some(&*pass)),
                 }
             };
             let answer = spawn_blocking(read).await;
@@ -747,7 +755,7 @@ struct Unfinished {
 const STALLED_CHECKS_MAX: u32 = 3;
 
 impl Unfinished {
-    fn check_progress(&mut self, reader: &mut Reader, now: Ticks) {
+    fn close_if_frame_stalled(&mut self, reader: &mut Reader, now: Ticks) {
         if reader.frames.read_buffer().is_empty() {
             *self = Self::default();
         } else if self.next_check.is_some_and(|at| now >= at) {

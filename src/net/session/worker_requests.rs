@@ -31,11 +31,11 @@ struct Caller {
 impl Caller {
     /// Returns whether the caller may act as `worker`.
     fn owns(self, machine: &Machine, worker: &WorkerId) -> bool {
-        self.acts_for(machine, machine.worker(worker).and_then(|it| it.owner))
+        self.is_owner_or_admin(machine, machine.worker(worker).and_then(|it| it.owner))
     }
 
     /// Returns whether the caller is this token, or an admin.
-    fn acts_for(self, machine: &Machine, owner: Option<TokenId>) -> bool {
+    fn is_owner_or_admin(self, machine: &Machine, owner: Option<TokenId>) -> bool {
         let token = self.credential.and_then(|id| machine.keys().get(&id));
         let is_owner = owner == self.credential;
         self.is_admin || token.is_some_and(|token| token.new.role == Role::Admin || is_owner)
@@ -75,17 +75,17 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             Ok(Reply::OutputWanted(OutputWanted::default()))
         }
         Request::ServeOutput { worker, answer: None, wait_ms } => {
-            check_worker(ctx, caller, worker.clone()).await?;
+            check_caller_owns_worker(ctx, caller, worker.clone()).await?;
             let mut reads = Vec::new();
-            if relay.poll(&worker, Duration::from_millis(wait_ms)).await {
+            if relay.wait_for_read_request(&worker, Duration::from_millis(wait_ms)).await {
                 // Another token may have taken the name during the wait.
-                check_worker(ctx, caller, worker.clone()).await?;
+                check_caller_owns_worker(ctx, caller, worker.clone()).await?;
                 reads = relay.take_reads(&worker, caller.credential);
             }
             Ok(Reply::OutputWanted(OutputWanted { reads }))
         }
         Request::CheckOutputFiles { worker, mut attempts } => {
-            check_worker(ctx, caller, worker.clone()).await?;
+            check_caller_owns_worker(ctx, caller, worker.clone()).await?;
             // Another worker's job gets the same answer as a purged one, which reveals nothing.
             replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
                 attempts.retain(|(job, fence)| {
@@ -107,7 +107,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             let attempt = AttemptId { job, fence };
             // A payload job has no job token, but its worker may read its inputs.
             let needs_command = !matches!(read, Request::ReadInputs(_));
-            check_attempt(ctx, caller, attempt, needs_command).await?;
+            check_caller_runs_attempt(ctx, caller, attempt, needs_command).await?;
             let Frame { kind, body, .. } = job::respond(ctx, attempt, read).await?.to_frame(0);
             Ok(Reply::AttemptRead { kind, body })
         }
@@ -115,7 +115,11 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
     }
 }
 
-async fn check_worker(ctx: &Ctx, caller: Caller, worker: WorkerId) -> Result<(), Refusal> {
+async fn check_caller_owns_worker(
+    ctx: &Ctx,
+    caller: Caller,
+    worker: WorkerId,
+) -> Result<(), Refusal> {
     let check = move |machine: &Machine| match machine.worker(&worker) {
         None => Err(Refusal::not_found(format!("no worker {worker}: register it first"))),
         Some(_) if caller.owns(machine, &worker) => Ok(()),
@@ -129,7 +133,7 @@ async fn check_worker(ctx: &Ctx, caller: Caller, worker: WorkerId) -> Result<(),
 
 /// Checks that one of the caller's workers is running this attempt. The read is linearizable,
 /// because the worker may have received the attempt from another node.
-async fn check_attempt(
+async fn check_caller_runs_attempt(
     ctx: &Ctx,
     caller: Caller,
     attempt: AttemptId,
@@ -141,7 +145,7 @@ async fn check_attempt(
         let worker = job.and_then(|job| job.worker_under(attempt.fence));
         worker.is_some_and(|worker| match machine.leases().detachment(attempt.job) {
             // Another token may have registered the worker's name since.
-            Some(detachment) => caller.acts_for(machine, detachment.owner),
+            Some(detachment) => caller.is_owner_or_admin(machine, detachment.owner),
             None => caller.owns(machine, worker),
         })
     });

@@ -72,12 +72,12 @@ impl Budget {
     /// Reserves bytes, or returns `None` if they exceed the budget. Zero bytes always fit.
     #[must_use]
     pub fn hold(&self, bytes: usize) -> Option<Hold> {
-        self.reserve_below(bytes, self.bytes_max)
+        self.reserve_within_limit(bytes, self.bytes_max)
     }
 
     /// Like [`Self::hold`], with another limit on the total. A lower limit leaves room for other
     /// users of the budget, and a higher one takes precedence over them.
-    pub(crate) fn reserve_below(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
+    pub(crate) fn reserve_within_limit(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
         let before = self.reserved.fetch_add(bytes, Ordering::Relaxed);
         let hold = Hold { reserved: Arc::clone(&self.reserved), bytes };
         (bytes == 0 || before.saturating_add(bytes) <= bytes_max).then_some(hold)

@@ -187,7 +187,7 @@ impl Ctx {
     }
 
     /// Returns the index of the newest snapshot, whether or not it was written to a file.
-    pub(super) fn memory_snapshot_index(&self) -> u64 {
+    pub(super) fn newest_snapshot_index(&self) -> u64 {
         let status = self.shared.snapshots.status();
         status.map_or(&self.metrics().snapshot_index, |it| &it.memory_snapshot_index).value()
     }

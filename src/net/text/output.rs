@@ -7,7 +7,7 @@ use crate::types::JobId;
 
 pub(super) fn respond(look: &Look, id: JobId) -> TextResponse {
     let Some(job) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
-    if job.stored_output_len() > 0 {
+    if job.on_disk_output_len() > 0 {
         return Err(format!(
             "FAILED_PRECONDITION the output of job {id} is too large for text mode; use: raftq logs {id}"
         ));

@@ -218,7 +218,7 @@ fn render_status(ctx: &Ctx, look: &Look) -> String {
             ("applied_index", look.machine.applied_index().to_string()),
             ("last_index", raft.last_index.to_string()),
             ("snapshot_index", raft.snapshot_index.to_string()),
-            ("memory_snapshot_index", ctx.memory_snapshot_index().to_string()),
+            ("memory_snapshot_index", ctx.newest_snapshot_index().to_string()),
             ("jobs_pending", counts.pending.to_string()),
             ("jobs_held", counts.held.to_string()),
             ("jobs_running", counts.running.to_string()),
@@ -296,7 +296,7 @@ fn render_raft(ctx: &Ctx, look: &Look) -> String {
             ("memory_bytes", raft.window_bytes.to_string()),
             ("disk_bytes", metrics.log_disk_bytes.value().to_string()),
             ("snapshot_index", raft.snapshot_index.to_string()),
-            ("memory_snapshot_index", ctx.memory_snapshot_index().to_string()),
+            ("memory_snapshot_index", ctx.newest_snapshot_index().to_string()),
             ("snapshot_bytes", metrics.snapshot_bytes.value().to_string()),
             ("snapshots_sent", metrics.snapshots_sent.value().to_string()),
             ("snapshots_received", metrics.snapshots_received.value().to_string()),
@@ -493,7 +493,7 @@ fn render_workers(look: &Look, limit: usize) -> String {
         Table::new(&["WORKER", "STATE", "RUNNING", "SLOTS", "SERVES", "TAGS", "REGISTERED"]);
     for worker in look.machine.workers().take(limit) {
         let serves = match &worker.serves {
-            Serves::Commands => look.machine.selection_of(&worker.id).to_string(),
+            Serves::Commands => look.machine.worker_job_selection(&worker.id).to_string(),
             Serves::Payloads(queues) => {
                 let names: Vec<&str> = queues.iter().map(QueueName::as_str).collect();
                 names.join(",")

@@ -87,7 +87,7 @@ pub(in crate::net) async fn serve_from_epoch(
         Some(_) => dialogue.run().await,
         None => dialogue.reject(TOO_MANY_CONNECTIONS, ctx.config.patience.linger).await,
     };
-    if let Some(first) = log_end(spoken) {
+    if let Some(first) = log_error_or_take_http_bytes(spoken) {
         drop(place);
         let TextSession { stream, epoch, caller, .. } = dialogue;
         http::serve_from_epoch(ctx, stream, epoch, caller, first, is_reserved).await;
@@ -98,14 +98,14 @@ pub(in crate::net) async fn serve_from_epoch(
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
     let mut dialogue = TextSession::new(ctx, stream, Epoch::current());
-    if log_end(dialogue.reject(why, patience).await).is_some() {
+    if log_error_or_take_http_bytes(dialogue.reject(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
     }
 }
 
 /// Logs any error. For an HTTP connection, returns the bytes read so far.
-fn log_end(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
+fn log_error_or_take_http_bytes(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
     match ended {
         Ok(Protocol::Http(first)) => Some(first),
         Ok(Protocol::Text) => None,
@@ -118,7 +118,7 @@ fn log_end(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
 
 impl<'a> TextSession<'a> {
     fn new(ctx: &'a Arc<Ctx>, stream: Stream, epoch: Epoch) -> Self {
-        let (caller, received) = (ctx.shared.auth.identify(&stream), Vec::new());
+        let (caller, received) = (ctx.shared.auth.identify_stream_caller(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);
         Self {
             ctx,
@@ -268,7 +268,7 @@ impl<'a> TextSession<'a> {
         // `pause` limits the wait for a line's first byte, and `line` limits the wait for the rest.
         // A terminal sends whole lines, so a partial line can time out sooner and free its slot.
         let line = if is_interactive { patience.frame } else { patience.first_byte };
-        if self.received.is_empty() && !self.is_eof && !self.receive(pause).await? {
+        if self.received.is_empty() && !self.is_eof && !self.read_with_timeout(pause).await? {
             return Ok(Incoming::Line(Next::Nothing));
         }
         let next = async {
@@ -316,7 +316,7 @@ impl<'a> TextSession<'a> {
     }
 
     /// Reads with a timeout, and returns whether any input is buffered.
-    async fn receive(&mut self, pause: Duration) -> io::Result<bool> {
+    async fn read_with_timeout(&mut self, pause: Duration) -> io::Result<bool> {
         match async_std::future::timeout(pause, self.read()).await {
             Ok(read) => read.map(|()| !self.received.is_empty()),
             Err(_) => Ok(false),
@@ -329,7 +329,7 @@ impl<'a> TextSession<'a> {
             let read_in = self.arrivals.begin_read(cx);
             let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
             if read.is_pending() && self.received.is_empty() {
-                self.arrivals.mark_empty(read_in);
+                self.arrivals.record_empty_read(read_in);
             }
             read
         })

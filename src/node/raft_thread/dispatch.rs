@@ -36,7 +36,7 @@ impl RaftThread {
             self.net.follow(&self.shared.view.load());
         }
         for (to, message) in output.send {
-            let is_sent = match self.replica.raft().is_urgent(to, &message.message) {
+            let is_sent = match self.replica.raft().should_bypass_entries(to, &message.message) {
                 true => self.net.send_urgent(to, message),
                 false => self.net.send(to, message),
             };
@@ -93,12 +93,12 @@ impl RaftThread {
 
     /// Passes on what the replica's periodic health check has requested.
     pub(super) fn dispatch_maintenance(&mut self) {
-        if self.shared.inbox.take_new_link() {
+        if self.shared.inbox.take_new_link_flag() {
             self.replica.report_condition();
         }
-        if let Some(condition) = self.replica.take_condition() {
+        if let Some(condition) = self.replica.take_condition_report() {
             if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
-                files.set_reserve(room.snapshot_bytes.saturating_add(room.reserve_bytes));
+                files.set_min_free_bytes(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }
             self.net.report_condition(condition);
         }

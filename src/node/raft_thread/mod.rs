@@ -82,11 +82,11 @@ impl RaftThread {
     fn step(&mut self, inputs: Vec<Input<ReplyTo>>) -> Result<Output<ReplyTo>, Stop> {
         let replica = &mut self.replica;
         self.repairs.synchronize(replica);
-        if self.storage.take_lack_of_space() {
+        if self.storage.take_snapshot_no_space_flag() {
             replica.on_snapshot_no_space();
         }
         if let Some(leader) = replica.raft().leader().filter(|id| *id != replica.raft().id())
-            && let Some(at) = self.net.latest_arrival(leader)
+            && let Some(at) = self.net.last_partial_message_time(leader)
         {
             replica.record_arrival(leader, at);
         }
@@ -102,7 +102,7 @@ impl RaftThread {
             return Err(Stop::OtherProgram(why));
         }
         if let Some(healing) = replica.raft().healing().filter(|healing| healing.is_hopeless) {
-            return Err(Stop::Fault(healing_failure(&healing, &self.shared.info.data)));
+            return Err(Stop::Fault(explain_healing_failure(&healing, &self.shared.info.data)));
         }
         Ok(output)
     }
@@ -147,7 +147,7 @@ impl LoopState {
 }
 
 /// Explains why healing cannot succeed.
-fn healing_failure(healing: &HealingStatus, data: &str) -> String {
+fn explain_healing_failure(healing: &HealingStatus, data: &str) -> String {
     let HealingStatus { others, whole, needed, .. } = healing;
     format!(
         "cannot heal: there has been no leader for {} s. {whole} of the {others} other nodes are \

@@ -70,7 +70,7 @@ impl RaftThread {
         let reads = drain_channel(&outlets.reads).take(REQUESTS_PER_TURN);
         inputs.extend(reads.map(|ask| state.request_input(ask)));
         if ends_batch || wake_for != Calls::Many {
-            self.receive_changes(state, &mut inputs);
+            self.receive_write_requests(state, &mut inputs);
         }
         if state.needs_resend
             && let Some((worker, incarnation)) = state.local_worker.clone()
@@ -171,7 +171,7 @@ impl RaftThread {
 
     /// Takes reports and heartbeats, and other changes if the log has room. Changes beyond a limit
     /// go into the next turn.
-    fn receive_changes(&self, state: &mut LoopState, inputs: &mut Inputs) {
+    fn receive_write_requests(&self, state: &mut LoopState, inputs: &mut Inputs) {
         let outlets = &self.outlets;
         let mut add = |ask| inputs.push(state.request_input(ask));
         drain_channel(&outlets.reports).take(REQUESTS_PER_TURN).for_each(&mut add);

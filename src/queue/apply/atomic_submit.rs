@@ -31,8 +31,10 @@ impl Machine {
             // A job must not replace another job of the same request, because every job must be
             // created.
             let replaces = job.options.as_ref().filter(|options| options.replace);
-            let holder = replaces.and_then(|options| self.holder_of(&job.queue, options));
-            let user = replaces.and_then(|options| self.user_to_replace(&job.queue, options));
+            let holder =
+                replaces.and_then(|options| self.unique_key_holder_for(&job.queue, options));
+            let user =
+                replaces.and_then(|options| self.retrying_job_to_replace(&job.queue, options));
             let is_sibling = |other: &JobId| *other != job.id && places.contains_key(other);
             let alone = match holder
                 .filter(is_sibling)

@@ -41,7 +41,7 @@ impl Machine {
     }
 
     /// Records the outcome of a cron that fired or was triggered.
-    pub(in crate::queue) fn record_fired(
+    pub(in crate::queue) fn record_cron_firing(
         &mut self,
         cron: &Cron,
         slot_ms: Option<Millis>,

@@ -103,7 +103,7 @@ impl Machine {
             let (Some(origin), Some(ending)) = (&job.options().cron, &job.ending) else { continue };
             // A cron that is newer than the job only reuses the name. A cron from the future was
             // added before the time was set back.
-            let is_own = |at| at <= job.created_ms || at > self.wall();
+            let is_own = |at| at <= job.created_ms || at > self.applied_wall_time();
             let cron = self.crons.get(&origin.name).filter(|it| is_own(it.created_ms));
             let Some(mut cron) = cron.map(|cron| Cron::clone(cron)) else { continue };
             let has_health = self.level >= Level::RESILIENCE;
@@ -148,7 +148,7 @@ impl Machine {
     }
 
     /// Updates a cron's health after a slot, and runs the failure command once per stall.
-    pub(super) fn detect_stall(
+    pub(super) fn update_cron_stall_state(
         &mut self,
         cron: &mut Cron,
         slot: Millis,
@@ -157,7 +157,7 @@ impl Machine {
     ) {
         let options = cron.new.options.as_deref().unwrap_or(Options::NONE);
         let is_refused = fired == Fired::Refused;
-        let holder = self.holder_of(&cron.new.queue, options).filter(|_| is_refused);
+        let holder = self.unique_key_holder_for(&cron.new.queue, options).filter(|_| is_refused);
         // With `unique_for_ms`, a completed job is meant to suppress the following slots.
         if holder.is_some_and(|id| self.status_of(id).is_none_or(|it| it == Status::Completed)) {
             return;
@@ -173,7 +173,11 @@ impl Machine {
             return;
         }
         // The slot's own time makes an hourly cron independent of jitter.
-        let at = if self.wall().since(slot) < ON_TIME_MS { slot } else { self.wall() };
+        let at = if self.applied_wall_time().since(slot) < ON_TIME_MS {
+            slot
+        } else {
+            self.applied_wall_time()
+        };
         let awaited =
             health.awaited.get_or_insert(AwaitedRun { job, since_ms: at, is_stalled: false });
         let waited_ms = at.since(awaited.since_ms);
@@ -200,7 +204,10 @@ impl Machine {
         let text =
             format!("Cron {name} has stalled: no job has finished for {waited}\n\n{cause}\n");
         let incident = Incident {
-            id: JobId::new(self.wall(), Fold::new(b's').id(&cron.job_id(slot).0).finish()),
+            id: JobId::new(
+                self.applied_wall_time(),
+                Fold::new(b's').id(&cron.job_id(slot).0).finish(),
+            ),
             origin: CronOrigin { name, slot_ms: slot, failed_job: Some(job) },
             after: JobIds::default(),
             stdin: text.into(),
@@ -219,7 +226,7 @@ impl Machine {
         let Some(command) = template.on_failure.as_deref() else { return };
         let Incident { id, origin, after, stdin } = incident();
         let has_health = self.level >= Level::RESILIENCE;
-        let waited_ms = self.command_pending_ms(cron).map(|at| self.wall().since(at));
+        let waited_ms = self.command_pending_ms(cron).map(|at| self.applied_wall_time().since(at));
         let health = &mut cron.lost.health;
         let may_expire = !has_health || waited_ms.is_some_and(|ms| ms >= ON_FAILURE_WAIT_MS_MAX);
         let env = template.setup.as_ref().map(|setup| setup.env.clone()).unwrap_or_default();
@@ -244,7 +251,13 @@ impl Machine {
             let why = "its on-failure command was rejected: the queue is full or draining";
             cron.last_error = Some(why.into());
             if has_health {
-                record_outcome(&mut health.failure_command, id, Status::Failed, self.wall(), None);
+                record_outcome(
+                    &mut health.failure_command,
+                    id,
+                    Status::Failed,
+                    self.applied_wall_time(),
+                    None,
+                );
             }
         } else if has_health && waited_ms.is_none() {
             health.watched_command = Some(id);

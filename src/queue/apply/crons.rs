@@ -40,8 +40,11 @@ impl Machine {
             return CronAddOutcome::TooMany;
         }
         let (next_ms, source) = (add.next_ms, add.placing.source.clone());
-        let cron =
-            Cron { next_ms, source, ..Cron::new(Arc::clone(&add.cron), self.applied, self.wall()) };
+        let cron = Cron {
+            next_ms,
+            source,
+            ..Cron::new(Arc::clone(&add.cron), self.applied, self.applied_wall_time())
+        };
         let weight = self.resident_bytes().saturating_add(cron.weight());
         if weight > self.limits.resident_bytes_max {
             return CronAddOutcome::Exhausted;
@@ -58,7 +61,7 @@ impl Machine {
             // Invalidate any proposed firing, because the proposal computed the next slot from the
             // old schedule.
             cron.created = self.applied;
-            let is_due = cron.next_ms.is_some_and(|slot| slot <= self.wall());
+            let is_due = cron.next_ms.is_some_and(|slot| slot <= self.applied_wall_time());
             if cron.paused_ms.is_none() && !is_due {
                 cron.next_ms = add.next_ms;
             }
@@ -97,7 +100,7 @@ impl Machine {
         match change {
             CronChange::Pause if cron.paused_ms.is_some() => {}
             CronChange::Pause => {
-                (cron.paused_ms, cron.next_ms) = (Some(self.wall()), None);
+                (cron.paused_ms, cron.next_ms) = (Some(self.applied_wall_time()), None);
                 self.record_cron_change(What::CronPaused, &cron, None);
             }
             CronChange::Resume if cron.paused_ms.is_none() => {}
@@ -118,19 +121,21 @@ impl Machine {
                 self.record_cron_change(What::CronRemoved, &cron, None);
                 return CronChangeOutcome::Changed { next_ms: None };
             }
-            CronChange::Trigger(id) => match self.submit_for_cron(&cron, id, self.wall(), events) {
-                SubmitOutcome::Created => {
-                    cron.last_job = Some(id);
-                    self.record_fired(&cron, None, Ok(id));
+            CronChange::Trigger(id) => {
+                match self.submit_for_cron(&cron, id, self.applied_wall_time(), events) {
+                    SubmitOutcome::Created => {
+                        cron.last_job = Some(id);
+                        self.record_cron_firing(&cron, None, Ok(id));
+                    }
+                    SubmitOutcome::Known => cron.last_job = Some(id),
+                    refused @ (SubmitOutcome::AlreadyExists
+                    | SubmitOutcome::Taken(_)
+                    | SubmitOutcome::Exhausted
+                    | SubmitOutcome::Draining
+                    | SubmitOutcome::Untied(_)
+                    | SubmitOutcome::Invalid(_)) => return CronChangeOutcome::Refused(id, refused),
                 }
-                SubmitOutcome::Known => cron.last_job = Some(id),
-                refused @ (SubmitOutcome::AlreadyExists
-                | SubmitOutcome::Taken(_)
-                | SubmitOutcome::Exhausted
-                | SubmitOutcome::Draining
-                | SubmitOutcome::Untied(_)
-                | SubmitOutcome::Invalid(_)) => return CronChangeOutcome::Refused(id, refused),
-            },
+            }
         }
         let next_ms = cron.next_ms;
         self.crons.put(cron);
@@ -155,15 +160,17 @@ impl Machine {
         let slot = fire.slot_ms;
         let known = self.crons.get(&fire.name);
         let waits = |cron: &&Arc<Cron>| cron.created == fire.created && cron.next_ms == Some(slot);
-        let Some(cron) = known.filter(waits).filter(|_| slot <= self.wall()).map(Arc::clone) else {
+        let Some(cron) =
+            known.filter(waits).filter(|_| slot <= self.applied_wall_time()).map(Arc::clone)
+        else {
             return Fired::Stale;
         };
         let mut cron = Cron::clone(&cron);
         cron.last_slot_ms = Some(slot);
         // The next slot must be later than this slot, or the cron would fire forever.
         cron.next_ms = fire.next_ms.filter(|next| *next > slot);
-        let fired = if cron.submits(slot, self.wall()) {
-            let is_late = self.wall().since(slot) >= ON_TIME_MS;
+        let fired = if cron.submits(slot, self.applied_wall_time()) {
+            let is_late = self.applied_wall_time().since(slot) >= ON_TIME_MS;
             cron.made_up = if is_late { cron.made_up + 1 } else { 0 };
             self.submit_slot(&mut cron, slot, events)
         } else {
@@ -185,9 +192,9 @@ impl Machine {
             Fired::Refused | Fired::Stale => Err(cron.last_error.as_deref().unwrap_or_default()),
             Fired::Skipped => Err("it was missed, and is left out"),
         };
-        self.record_fired(&cron, Some(slot), came_to);
+        self.record_cron_firing(&cron, Some(slot), came_to);
         if self.level >= Level::RESILIENCE {
-            self.detect_stall(&mut cron, slot, fired, events);
+            self.update_cron_stall_state(&mut cron, slot, fired, events);
         }
         self.crons.put(cron);
         fired

@@ -46,7 +46,7 @@ impl Machine {
         let remembers = self.level >= Level::ORDERING && options.if_failed() != AfterFailed::Run;
         let mut missed = 0;
         for (bit, id) in options.after.as_slice().iter().enumerate() {
-            let status = self.status_of(*id).filter(|_| !self.is_hidden(*id));
+            let status = self.status_of(*id).filter(|_| !self.is_hidden_from_caller(*id));
             let Some(status) = status else {
                 return Err(unknown_prerequisite_error(new.id, *id, entry));
             };
@@ -66,13 +66,13 @@ impl Machine {
         let unfinished = resolved.waits;
         resolved.waits |= missed;
         let Some(callback) = options.batch else { return Ok(resolved) };
-        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
+        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden_from_caller(callback));
         let job = job.ok_or(SubmitOutcome::Untied(Untied::NoBatch(callback)))?;
         let members = job.members().ok_or(SubmitOutcome::Untied(Untied::NotABatch(callback)))?;
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
-        if let Some(fault) = job.element_error(new) {
+        if let Some(fault) = job.next_array_element_error(new) {
             return Err(SubmitOutcome::Invalid(fault));
         }
         match self.find_cycle(callback, options.after.as_slice(), unfinished) {
@@ -96,9 +96,9 @@ impl Machine {
         let Some(job) = self.jobs.get(&id) else { return };
         let (batch, policy) = (job.batch(), job.options().if_failed());
         let counted = u64::from(!is_planted(Bug::BatchEarly));
-        self.count_member(batch, |members| members.open += counted);
+        self.update_batch_member_counts(batch, |members| members.open += counted);
         if let Some((callback, _)) = batch {
-            self.close_if_complete(callback);
+            self.close_array_if_fully_submitted(callback);
         }
         if let Some((other, status)) = resolved.failed {
             self.apply_failure_policy(id, policy, other, status, events);
@@ -123,7 +123,7 @@ impl Machine {
             return Ok(None);
         }
         let mut ways = self.dependencies.cycle_search.take().unwrap_or_default();
-        let found = ways.find_first(&open, job, self);
+        let found = ways.find_first_reachable(&open, job, self);
         self.dependencies.cycle_search = Some(ways);
         found
     }
@@ -139,14 +139,14 @@ impl Machine {
     ) {
         if self.dependencies.is_awaited(job) && !self.is_stopping(job) {
             let below = self.next_sequence;
-            self.dependencies.queue_notification(order, Due::Ended { job, status, below });
+            self.dependencies.enqueue_notification(order, Due::Ended { job, status, below });
         }
         if let Some((callback, _)) = batch.filter(|_| status != Status::Completed)
             && self.jobs.get(&callback).is_some_and(|job| job.constraints().awaits_retries)
         {
-            self.change_job(callback, |job| job.with_constraints(|it| it.awaits_retries = false));
+            self.change_job(callback, |job| job.modify_constraints(|it| it.awaits_retries = false));
         }
-        self.count_member(batch, |members| {
+        self.update_batch_member_counts(batch, |members| {
             members.open = members.open.saturating_sub(1);
             *members.of(status) += 1;
         });
@@ -155,33 +155,37 @@ impl Machine {
     /// Notifies the dependents of a job that finished earlier.
     pub(in crate::queue) fn notify_dependents(&mut self, job: JobId, status: Status) {
         if self.dependencies.is_awaited(job) {
-            self.enqueue_due(Due::Ended { job, status, below: self.next_sequence });
+            self.enqueue_due_notification(Due::Ended { job, status, below: self.next_sequence });
         }
     }
 
-    fn enqueue_due(&mut self, due: Due) {
-        self.dependencies.queue_notification(self.next_finish_order, due);
+    fn enqueue_due_notification(&mut self, due: Due) {
+        self.dependencies.enqueue_notification(self.next_finish_order, due);
         self.next_finish_order += 1;
     }
 
     /// Updates the counts of a member's batch. `batch` is the callback's id and the member's
     /// sequence number. Does nothing if the batch has stopped counting members or a newer batch has
     /// reused the id.
-    fn count_member(&mut self, batch: Option<(JobId, u64)>, count: impl FnOnce(&mut Members)) {
+    fn update_batch_member_counts(
+        &mut self,
+        batch: Option<(JobId, u64)>,
+        count: impl FnOnce(&mut Members),
+    ) {
         let Some((callback, place)) = batch else { return };
         let Some(job) = self.jobs.get(&callback) else { return };
-        if job.sequence >= place || !job.counts_members() {
+        if job.sequence >= place || !job.is_counting_members() {
             return;
         }
         self.change_job(callback, |job| job.with_members(count));
         self.mark_stale_inputs(callback);
-        self.check_batch(callback);
+        self.schedule_callback_if_done(callback);
     }
 
     /// Schedules the callback's release if its batch is done.
-    pub(in crate::queue) fn check_batch(&mut self, callback: JobId) {
+    pub(in crate::queue) fn schedule_callback_if_done(&mut self, callback: JobId) {
         if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
-            self.enqueue_due(Due::Batch(callback));
+            self.enqueue_due_notification(Due::Batch(callback));
         }
     }
 
@@ -195,7 +199,7 @@ impl Machine {
             };
             match due {
                 Due::Ended { job, status, below } => {
-                    self.notify_next(order, job, status, below, events);
+                    self.notify_next_dependent(order, job, status, below, events);
                 }
                 Due::Batch(callback) => {
                     self.dependencies.remove_notification(order);
@@ -207,7 +211,7 @@ impl Machine {
 
     /// Notifies one more dependent of a finished job. If no dependent is left, removes the
     /// notification at `order`.
-    fn notify_next(
+    fn notify_next_dependent(
         &mut self,
         order: u64,
         job: JobId,
@@ -229,7 +233,7 @@ impl Machine {
             return self.notify_dependent(last, job, status, events);
         }
         self.dependencies.remove_notification(order);
-        self.dependencies.queue_notification(order, Due::Ended { job, status, below: place });
+        self.dependencies.enqueue_notification(order, Due::Ended { job, status, below: place });
     }
 
     /// Notifies a job that one of its prerequisites has finished.
@@ -291,7 +295,9 @@ impl Machine {
     /// finished, because a member may have been retried.
     fn release_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&callback).filter(|job| is_releasable(job)) else { return };
-        let Some(members) = job.members().filter(|_| !self.is_batch_suspended(job)) else { return };
+        let Some(members) = job.members().filter(|_| !self.must_callback_keep_waiting(job)) else {
+            return;
+        };
         if job.is_array() {
             return self.finish_array(callback, events);
         }
@@ -311,7 +317,7 @@ impl Machine {
     /// Returns whether a callback must keep waiting although all its members have finished. A
     /// callback waits for members that are still stopping, and may wait for failed members to be
     /// retried.
-    pub(in crate::queue) fn is_batch_suspended(&self, callback: &Job) -> bool {
+    pub(in crate::queue) fn must_callback_keep_waiting(&self, callback: &Job) -> bool {
         let has_failures = callback.members().is_some_and(|members| members.ended_badly() > 0);
         has_failures && callback.constraints().awaits_retries
             || self.stopping_member(callback).is_some()
@@ -327,13 +333,13 @@ impl Machine {
 
     /// Closes a batch. Jobs in the batch can still add jobs to it. Idempotent.
     pub(in crate::queue) fn close_batch(&mut self, callback: JobId) -> CloseOutcome {
-        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
+        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden_from_caller(callback));
         let Some(job) = job else { return CloseOutcome::NotFound };
         let Some(mut members) = job.members().copied() else { return CloseOutcome::NotABatch };
         if !members.closed {
             members.closed = true;
             self.change_job(callback, |job| job.with_members(|members| members.closed = true));
-            self.check_batch(callback);
+            self.schedule_callback_if_done(callback);
         }
         CloseOutcome::Closed(members)
     }
@@ -372,8 +378,12 @@ impl Machine {
     }
 
     /// Counts a retried member as unfinished again.
-    pub(in crate::queue) fn reopen_member(&mut self, batch: Option<(JobId, u64)>, former: Status) {
-        self.count_member(batch, |members| {
+    pub(in crate::queue) fn mark_member_unfinished(
+        &mut self,
+        batch: Option<(JobId, u64)>,
+        former: Status,
+    ) {
+        self.update_batch_member_counts(batch, |members| {
             let count = members.of(former);
             *count = count.saturating_sub(1);
             members.open += 1;

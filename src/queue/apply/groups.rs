@@ -26,17 +26,17 @@ impl Machine {
         let after = before.changed(change);
         self.indexes.change_rules(name, |rules| rules.per_group = after);
         if after != before && self.indexes.groups().count(name) > 0 {
-            self.indexes.set_sweep(name, None);
+            self.indexes.set_sweep_cursor(name, None);
         }
         self.record_queue_change(name, None)
     }
 
     pub(in crate::queue) fn sweep_groups(&mut self) {
-        self.indexes.sweep_groups(SWEPT_PER_ENTRY_MAX, self.now);
+        self.indexes.apply_rules_to_groups(SWEPT_PER_ENTRY_MAX, self.now);
     }
 
     /// Returns when a group next needs an entry.
-    pub(in crate::queue) fn groups_wake_ms(&self) -> Option<Millis> {
+    pub(in crate::queue) fn next_group_deadline_ms(&self) -> Option<Millis> {
         let groups = self.indexes.groups();
         match groups.sweeps().is_empty() {
             true => groups.next_timer().map(|(at, ..)| *at),
@@ -45,12 +45,12 @@ impl Machine {
     }
 
     /// Ends at most [`FIRED_PER_ENTRY_MAX`] holds and rate intervals that have elapsed.
-    pub(in crate::queue) fn wake_groups(&mut self) {
+    pub(in crate::queue) fn fire_due_group_timers(&mut self) {
         let now = self.now;
         for _ in 0..FIRED_PER_ENTRY_MAX {
             let due = self.indexes.groups().next_timer().filter(|(at, ..)| *at <= now);
             let Some((_, queue, name)) = due.cloned() else { break };
-            self.indexes.change_group(&queue, &name, now, |group| group.wake(now));
+            self.indexes.change_group(&queue, &name, now, |group| group.clear_elapsed_timers(now));
         }
     }
 
@@ -65,8 +65,8 @@ impl Machine {
 
     /// Lets a new job share its options with the first pending job of its group, if they are equal.
     /// They often are, and they take as much memory as the rest of a small job.
-    pub(super) fn share_options(&self, job: &mut Job) {
-        let first = self.group_of(job).and_then(|group| group.lines().order().get_min());
+    pub(super) fn dedupe_options_with_group(&self, job: &mut Job) {
+        let first = self.group_of(job).and_then(|group| group.lines().jobs_in_order().get_min());
         if let Some(first) = first.and_then(|(_, id)| self.jobs.get(id))
             && first.extra == job.extra
         {

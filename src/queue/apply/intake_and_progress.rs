@@ -12,7 +12,7 @@ use crate::types::{Fence, JobId, WorkerId};
 impl Machine {
     /// A departed worker cannot be drained, but it can be set to quiet for its next start. A worker
     /// that has left can be set to quiet for its next start, but cannot be drained.
-    pub(in crate::queue) fn change_worker(
+    pub(in crate::queue) fn set_worker_intake(
         &mut self,
         worker: &WorkerId,
         intake: Intake,
@@ -40,7 +40,7 @@ impl Machine {
         let progress = Progress {
             percent: report.percent.min(PERCENT_MAX),
             note: truncate(&report.note, NOTE_BYTES_MAX).into(),
-            at_ms: self.wall(),
+            at_ms: self.applied_wall_time(),
         };
         let reported = Said { percent: progress.percent, note: progress.note.clone() };
         self.change_job(report.job, |job| {

@@ -11,10 +11,10 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::phrases::{CANCELLED, REPLACED, UNSTARTED};
-use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints_end;
+use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints_failure;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
-use crate::queue::apply::results::split_output;
+use crate::queue::apply::results::split_report_and_kept_output;
 use crate::queue::job;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::job_extra::Extra;
@@ -112,7 +112,7 @@ impl Machine {
         if self.is_draining(&new.queue) {
             return SubmitOutcome::Draining;
         }
-        if let Some(fault) = self.size_limit_error(new) {
+        if let Some(fault) = self.distinct_sizes_limit_error(new) {
             return SubmitOutcome::Invalid(fault);
         }
         let tied = options.filter(|options| options.is_tied());
@@ -134,25 +134,25 @@ impl Machine {
             body,
             content,
             sequence,
-            created_ms: self.wall(),
+            created_ms: self.applied_wall_time(),
             attempt: 1,
             status: Status::Pending,
             kind,
             run: None,
             ending: None,
-            extra: options.map(|options| Arc::new(self.new_extra(options, resolved))),
+            extra: options.map(|options| Arc::new(self.build_job_extra(options, resolved))),
         };
-        job.choose_line(self.level);
+        job.update_shared_line_flag(self.level);
         if job.group().is_some() {
-            self.share_options(&mut job);
+            self.dedupe_options_with_group(&mut job);
         }
         self.lock_for_duration(&job);
         self.record_submitted(&job);
         self.insert(job);
-        self.summarize_line_of(new.id, sequence);
+        self.precompute_line_skyline(new.id, sequence);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
-            self.update_block(new.id);
+            self.refresh_job_blocked_state(new.id);
         }
         if let Some(resolved) = resolved {
             self.link_prerequisites(new.id, resolved, events);
@@ -161,7 +161,7 @@ impl Machine {
     }
 
     /// Returns [`Extra::held_ms`] and [`Extra::expires_ms`] for a job that may start at a log time.
-    pub(super) fn hold_until(
+    pub(super) fn held_and_expiry_times_ms(
         &self,
         start_ms: Option<Millis>,
         options: &Options,
@@ -174,9 +174,10 @@ impl Machine {
     }
 
     /// Builds a new job's `Extra`, converting its options to absolute times.
-    fn new_extra(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
-        let start_ms = options.start_ms(self.wall()).map(|at| self.calendar.to_log(at));
-        let (held_ms, expires_ms) = self.hold_until(start_ms, options);
+    fn build_job_extra(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
+        let start_ms =
+            options.start_ms(self.applied_wall_time()).map(|at| self.calendar.to_log(at));
+        let (held_ms, expires_ms) = self.held_and_expiry_times_ms(start_ms, options);
         Extra {
             held_ms,
             expires_ms,
@@ -202,14 +203,14 @@ impl Machine {
             let fence = Fence::new(self.applied, position);
             let Some(run) = self.validate_assignment(job, pair, fence) else { continue };
             let deadline_ms = self.deadline_of(job, &run);
-            let lease_ms = self.longer_lease_ms(job, 0);
+            let lease_ms = self.lease_ms_if_extension_due(job, 0);
             let size = job.size();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
-            if self.needs_restart(job) {
-                self.finish_job(pair.job, stale_checkpoints_end(pair.job), events);
+            if self.has_stale_checkpoints(job) {
+                self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
                 continue;
             }
-            if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
+            if self.needs_premature_start_check(job) && self.hold_if_premature(pair.job) {
                 continue;
             }
             events.push(Event::Assigned {
@@ -236,20 +237,20 @@ impl Machine {
                         });
                     }
                     if deadline_ms.is_some() || releases_key {
-                        job.with_constraints(|it| {
+                        job.modify_constraints(|it| {
                             (it.deadline_ms, it.has_released_key) = (deadline_ms, releases_key);
                         });
                     }
                 }
             });
             if releases_key {
-                self.release_key(pair.job);
+                self.release_key_on_start(pair.job);
             }
             if let Some(lease_ms) = lease_ms {
                 self.grant_lease(pair.job, fence, lease_ms);
             }
-            self.grant(pair.job, fence, &pair.worker, &size);
-            self.count_start(pair.job, &pair.worker);
+            self.allocate_job_resources(pair.job, fence, &pair.worker, &size);
+            self.charge_start_to_queue(pair.job, &pair.worker);
             held += 1;
         }
         held
@@ -272,8 +273,8 @@ impl Machine {
             worker: worker.id.clone(),
             incarnation: worker.incarnation,
             fence,
-            started_ms: self.wall(),
-            chosen: self.assignment_state(worker, &class),
+            started_ms: self.applied_wall_time(),
+            chosen: self.capacity_at_assignment(worker, &class),
         })
     }
 
@@ -286,7 +287,7 @@ impl Machine {
     ) -> UpdateOutcome {
         // If the attempt was withdrawn, the report is rejected below. The report still proves that
         // the attempt has stopped.
-        self.end_stop(update.job, update.fence);
+        self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);
         let is_open = job.status == Status::Running
@@ -302,7 +303,7 @@ impl Machine {
             return UpdateOutcome::Applied;
         }
         if current && is_open {
-            let (update, kept) = split_output(job, update);
+            let (update, kept) = split_report_and_kept_output(job, update);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
             self.keep_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
             if let Some(kept) = kept {
@@ -327,7 +328,7 @@ impl Machine {
     /// Cancels a job. Its status changes immediately, but a running attempt is *stopping* until its
     /// worker has ended it.
     pub(in crate::queue) fn cancel(&mut self, id: JobId, events: &mut Vec<Event>) -> CancelOutcome {
-        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let Some(job) = job else { return CancelOutcome::NotFound };
         let has_open_elements = job.is_array() && job.members().is_some_and(|it| it.open > 0);
         let activity = match job.status {
@@ -340,7 +341,7 @@ impl Machine {
         };
         events.extend(withdrawal_event(job));
         let by = self.by.as_ref().map_or(String::new(), |by| format!(", by {}", by.name));
-        self.begin_stop(id);
+        self.mark_attempt_stopping(id);
         self.finish_job(
             id,
             End::decided(Status::Cancelled, &format!("{CANCELLED}{activity}{by}")),

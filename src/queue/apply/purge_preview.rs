@@ -30,7 +30,7 @@ impl Machine {
             copy.change_queue(queue, QueueChange::Retain(Some(rule)));
         }
         let queue = rule.map(|(queue, _)| queue);
-        let is_complete = (0..STEPS_MAX).any(|_| copy.purge_some(queue));
+        let is_complete = (0..STEPS_MAX).any(|_| copy.run_retention_step(queue));
         let (before, after) = (self.counts(), copy.counts());
         let counts = [
             before.completed - after.completed,
@@ -41,7 +41,7 @@ impl Machine {
     }
 
     /// Purges as much as one entry does, and returns whether retention has come to rest.
-    fn purge_some(&mut self, queue: Option<&QueueName>) -> bool {
+    fn run_retention_step(&mut self, queue: Option<&QueueName>) -> bool {
         if let Some(queue) = queue {
             self.indexes.touch(queue);
         }

@@ -10,11 +10,11 @@ use crate::types::{JobId, Level, QueueName, WorkerId};
 
 impl Machine {
     /// Uses up the turn of a started job's queue, and counts the start against its rate limit.
-    pub(in crate::queue) fn count_start(&mut self, id: JobId, worker: &WorkerId) {
+    pub(in crate::queue) fn charge_start_to_queue(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if self.level >= Level::GROUPS {
-            let reach = || self.registry.get(worker).map(|it| self.registry.lane_scope(it));
-            self.indexes.take_turn(job, || reach().unwrap_or_default());
+            let reach = || self.registry.get(worker).map(|it| self.registry.reach_of_worker(it));
+            self.indexes.rotate_after_start(job, || reach().unwrap_or_default());
         }
         if self.rules(&job.queue).is_some_and(|rules| rules.rate.is_some()) {
             let (queue, now) = (job.queue.clone(), self.now);
@@ -38,7 +38,7 @@ impl Machine {
         }
         let (now, next_ending) = (self.now, self.next_finish_order);
         let is_date = matches!(change, QueueChange::Pause | QueueChange::Drain);
-        let now = if is_date { self.wall() } else { now };
+        let now = if is_date { self.applied_wall_time() } else { now };
         let keeps_last_start = self.level >= Level::ORDERING && !is_planted(Bug::RateRestarts);
         self.indexes.change_rules(name, |rules| {
             if keeps_last_start && let QueueChange::Rate(Some(rate)) = change {

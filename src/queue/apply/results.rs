@@ -41,8 +41,8 @@ impl ReaderState {
     #[inline]
     pub(in crate::queue) fn from_job(job: &Job) -> Option<Self> {
         job.extra.as_ref()?;
-        let (usage, array) = (InputUse::from_job(job), job.spare_of());
-        let (retained_for, is_spare) = (array.or(job.retained_for()), array.is_some());
+        let (usage, array) = (InputUse::from_job(job), job.array_id_if_spare());
+        let (retained_for, is_spare) = (array.or(job.retaining_reader_id()), array.is_some());
         let has_state = usage != InputUse::Done || retained_for.is_some() || job.is_array();
         has_state.then_some(Self { usage, retained_for, is_spare })
     }
@@ -50,12 +50,12 @@ impl ReaderState {
 
 impl Job {
     /// Returns the reader for which this job is retained past its retention limit.
-    pub(in crate::queue) fn retained_for(&self) -> Option<JobId> {
+    pub(in crate::queue) fn retaining_reader_id(&self) -> Option<JobId> {
         self.extra.as_ref()?.retained_for.as_deref().copied()
     }
 
     /// Returns whether the job is unfinished and may have inputs.
-    pub(crate) fn is_reader(&self) -> bool {
+    pub(crate) fn is_unfinished_input_reader(&self) -> bool {
         !self.status.is_final() && self.has_inputs()
     }
 
@@ -73,7 +73,7 @@ impl Job {
 
 /// Returns a report whose output fits in an ending. If the job's `keep_output` requires a change,
 /// also returns the verdict with the output that the job keeps.
-pub(super) fn split_output<'a>(
+pub(super) fn split_report_and_kept_output<'a>(
     job: &Job,
     update: &'a StatusUpdate,
 ) -> (Cow<'a, StatusUpdate>, Option<Verdict>) {
@@ -100,7 +100,7 @@ impl Machine {
         let Some(job) = self.jobs.get(&id).filter(|_| self.level >= Level::RESULTS) else { return };
         let output = if job.status == Status::Pending {
             let kept = verdict.clone().truncated_to(job.options().output_limit());
-            self.retry_output(&kept.output, &kept.layout, kept.output_cut)
+            self.retry_output_within_budget(&kept.output, &kept.layout, kept.output_cut)
         } else if is_large && job.options().keep_output.is_some() {
             KeptOutput::new(&verdict.output, &verdict.layout, verdict.output_cut)
         } else {
@@ -118,10 +118,19 @@ impl Machine {
         let has_output = |it: &&Ending| self.level >= Level::RESULTS && !it.output().is_empty();
         let ending = job.ending.as_deref().filter(has_output)?;
         let output = Bytes::copy_from_slice(ending.output());
-        Some(Arc::new(self.retry_output(&output, &ending.layout(), ending.output_cut)))
+        Some(Arc::new(self.retry_output_within_budget(
+            &output,
+            &ending.layout(),
+            ending.output_cut,
+        )))
     }
 
-    fn retry_output(&self, output: &Bytes, layout: &Layout, is_cut: bool) -> KeptOutput {
+    fn retry_output_within_budget(
+        &self,
+        output: &Bytes,
+        layout: &Layout,
+        is_cut: bool,
+    ) -> KeptOutput {
         match self.has_room_for_retry_output(output.len()) {
             true => KeptOutput::new(output, layout, is_cut),
             false => omitted_output(),
@@ -149,7 +158,7 @@ impl Machine {
             self.set_retained_for(id, Some(reader));
             return true;
         }
-        let may_evict_input = unfinished.is_some() && Results::can_retain_alone(job, &self.limits);
+        let may_evict_input = unfinished.is_some() && Results::fits_empty_budget(job, &self.limits);
         let may_evict_spare =
             may_evict_input || self.indexes.results().can_retain_without_spares(job, &self.limits);
         may_evict_spare && self.evict_oldest_spare() || may_evict_input && self.evict_input()
@@ -162,7 +171,7 @@ impl Machine {
 
     /// Returns whether retention spares a job's inputs, as far as the budget allows.
     pub(crate) fn keeps_inputs_of(&self, job: &Job) -> bool {
-        job.is_reader()
+        job.is_unfinished_input_reader()
             || InputUse::from_job(job) == InputUse::Failed && self.keeps_inputs_for_retries()
     }
 
@@ -209,7 +218,7 @@ impl Machine {
         min_of_options(failed, self.relations.first_finished_reader())
     }
 
-    /// Returns whether [`Machine::release_retained`] has work to do.
+    /// Returns whether [`Machine::release_retained_inputs`] has work to do.
     pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
         self.finished_reader().is_some()
             || self.excess_spare().is_some()
@@ -219,7 +228,7 @@ impl Machine {
 
     /// Returns jobs whose readers have finished to the retention indexes, and then evicts excess
     /// spares, and inputs that exceed a lowered budget. Handles at most `most` jobs.
-    pub(super) fn release_retained(&mut self, most: usize) {
+    pub(super) fn release_retained_inputs(&mut self, most: usize) {
         for _ in 0..most {
             if let Some(reader) = self.finished_reader() {
                 let id = self.indexes.results().first_retained_for(reader);
@@ -250,7 +259,7 @@ impl Machine {
             let has_retained = self.indexes.results().first_retained_for(reader).is_some();
             let usage =
                 || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::from_job(job));
-            self.relations.set_reader(reader, has_retained.then(usage));
+            self.relations.set_reader_input_use(reader, has_retained.then(usage));
             self.relations.set_has_orphans(reader, self.has_orphaned_spares(reader));
         }
     }

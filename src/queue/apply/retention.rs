@@ -60,7 +60,7 @@ impl Machine {
     /// finished.
     pub(in crate::queue) fn enforce_retention(&mut self, ended: usize) {
         let most = PURGED_PER_ENTRY_MAX.saturating_add(ended.saturating_mul(2));
-        self.release_retained(most);
+        self.release_retained_inputs(most);
         for _ in 0..most {
             if !self.purge_oldest() {
                 break;
@@ -84,8 +84,8 @@ impl Machine {
 
     /// Returns when an idle cluster needs an entry to drop expired ids and unique keys. They count
     /// against the resident limit until an entry drops them.
-    pub(super) fn cleanup_ms(&self) -> Option<Millis> {
-        let ids = self.forgotten.first_expiry_beyond(EXPIRED_KEPT_MAX);
+    pub(super) fn next_idle_cleanup_ms(&self) -> Option<Millis> {
+        let ids = self.forgotten.earliest_expiry_if_over_limit(EXPIRED_KEPT_MAX);
         let keys = self.uniques.first_expiry_beyond(EXPIRED_KEPT_MAX);
         let first = min_of_options(ids, keys)?;
         Some(Millis(first.0.saturating_add(CLEANUP_DELAY_MS)))
@@ -94,12 +94,12 @@ impl Machine {
     /// Purges the oldest finished job if a limit requires it. Returns whether it did.
     fn purge_oldest(&mut self) -> bool {
         let Some((id, is_dead)) = self.oldest_over_limits() else { return false };
-        self.expire_job(id, is_dead);
+        self.purge_unless_retained(id, is_dead);
         true
     }
 
     /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
-    fn expire_job(&mut self, id: JobId, is_dead: bool) {
+    fn purge_unless_retained(&mut self, id: JobId, is_dead: bool) {
         if !self.retain_for_reader(id) && !self.retain_as_spare(id) {
             self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
@@ -108,7 +108,11 @@ impl Machine {
 
     /// Returns the counts of a queue's jobs to which retention applies.
     fn purgeable_counts(&self, name: &QueueName) -> Option<QueueCounts> {
-        Some(self.indexes.results().without_retained(name, self.indexes.queues().get(name)?.counts))
+        Some(
+            self.indexes
+                .results()
+                .counts_excluding_retained(name, self.indexes.queues().get(name)?.counts),
+        )
     }
 
     /// Returns the oldest job beyond the cluster's limits. The flag is `true` for a failed job.
@@ -202,7 +206,7 @@ impl Machine {
                 most -= 1;
             }
             let Some(retaining) = self.retention_state(&name) else { continue };
-            let wakes_ms = self.next_check(&name, &retaining);
+            let wakes_ms = self.next_retention_check_ms(&name, &retaining);
             if wakes_ms != retaining.wakes_ms {
                 self.change_retention_state(&name, |it| it.wakes_ms = wakes_ms);
             }
@@ -263,13 +267,13 @@ impl Machine {
 
     /// Purges a queue's oldest finished job if its rule requires it. Returns whether it did.
     fn purge_by_rule(&mut self, name: &QueueName) -> bool {
-        let Some((id, is_dead)) = self.oldest_over_rule(name) else { return false };
-        self.expire_job(id, is_dead);
+        let Some((id, is_dead)) = self.oldest_beyond_queue_retention(name) else { return false };
+        self.purge_unless_retained(id, is_dead);
         true
     }
 
     /// Returns a job that the queue's rule no longer retains. The flag is `true` for a failed job.
-    fn oldest_over_rule(&self, name: &QueueName) -> Option<(JobId, bool)> {
+    fn oldest_beyond_queue_retention(&self, name: &QueueName) -> Option<(JobId, bool)> {
         let Retaining { rule, scanned, until, .. } = self.retention_state(name)?;
         let counts = self.purgeable_counts(name)?;
         let book = self.indexes.ended(name)?;
@@ -285,14 +289,14 @@ impl Machine {
                 || age_ms_max.is_some_and(|age_ms| self.is_older_than(*id, age_ms));
             let ending = self.jobs.get(id)?.ending.as_ref()?;
             let is_spared =
-                self.now <= self.older_than_at(*order, ending.finished_ms, RULE_KEEPS_MS);
+                self.now <= self.time_when_older_than(*order, ending.finished_ms, RULE_KEEPS_MS);
             (is_beyond && !is_spared).then_some((*id, is_dead))
         })
     }
 
     /// Returns when to check a queue's rule next. Returns the current time if work remains.
-    fn next_check(&self, name: &QueueName, retaining: &Retaining) -> Option<Millis> {
-        if !retaining.is_whole() || self.oldest_over_rule(name).is_some() {
+    fn next_retention_check_ms(&self, name: &QueueName, retaining: &Retaining) -> Option<Millis> {
+        if !retaining.is_whole() || self.oldest_beyond_queue_retention(name).is_some() {
             return Some(self.now);
         }
         let counts = self.purgeable_counts(name)?;
@@ -308,7 +312,7 @@ impl Machine {
             let is_one_too_many = count_max.is_some_and(|most| count > most);
             let (order, at) = (ending.order, ending.finished_ms);
             let kept_until = match is_one_too_many {
-                true => self.older_than_at(order, at, RULE_KEEPS_MS),
+                true => self.time_when_older_than(order, at, RULE_KEEPS_MS),
                 false => self.ages_out_at(order, at, age_ms?.max(RULE_KEEPS_MS)),
             };
             Some(Millis(kept_until.0.saturating_add(1)))
@@ -327,12 +331,12 @@ impl Machine {
     /// # Panics
     /// Panics if the job does not exist or was already purged.
     pub(in crate::queue) fn purge_finished(&mut self, id: JobId) {
-        self.forget_since(id, self.now);
+        self.purge_with_tombstone_from(id, self.now);
     }
 
     /// Like [`Machine::purge_finished`], but the time for which the id is remembered starts at
     /// `since`.
-    pub(super) fn forget_since(&mut self, id: JobId, since: Millis) {
+    pub(super) fn purge_with_tombstone_from(&mut self, id: JobId, since: Millis) {
         let expires_ms = Millis(since.0.saturating_add(self.limits.id_kept_ms));
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.record_purged(&job);
@@ -346,8 +350,8 @@ impl Machine {
         }
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
-        self.mark_dependents_of_purged(&job);
-        self.notify_purged(&job);
+        self.mark_dependents_stale_on_purge(&job);
+        self.fail_dependents_of_purged(&job);
     }
 
     /// Returns a job's status. A purged job keeps its final status while its id is remembered.

@@ -68,7 +68,7 @@ impl Machine {
             self.postponed.0.insert(id);
             self.change_job(id, |job| {
                 job.with_extra(|extra| extra.put_off = put_off + 1);
-                job.with_constraints(|it| {
+                job.modify_constraints(|it| {
                     it.timed_retries = it.timed_retries.saturating_add(delay_ms.is_some().into());
                 });
             });
@@ -81,7 +81,7 @@ impl Machine {
             return rejection;
         }
         self.change_job(note.job, |job| {
-            job.with_constraints(|it| match note.note {
+            job.modify_constraints(|it| match note.note {
                 Note::Awaits(other) => it.awaits_job = Some(other),
                 Note::Next(next) => it.next_step = next,
             });
@@ -92,7 +92,7 @@ impl Machine {
     /// Ends a pending job's delay or backoff, and any hold on its group. The job still waits for
     /// other jobs and for the rules of its queue.
     pub(in crate::queue) fn run_now(&mut self, id: JobId) -> Result<(), ChangeError> {
-        let job = self.pending_job(id, "only a pending job has a delay to skip")?;
+        let job = self.require_changeable_pending(id, "only a pending job has a delay to skip")?;
         let is_early = self.earliest_start(job).is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
         // The TTL counts from the start time, which is now.
@@ -104,7 +104,7 @@ impl Machine {
                     extra.held_ms = None;
                     extra.expires_ms = extra.expires_ms.map(|former| expires_ms.unwrap_or(former));
                 });
-                job.with_constraints(|it| it.skips_start_time |= is_early);
+                job.modify_constraints(|it| it.skips_start_time |= is_early);
             });
         }
         self.change_group(&queue, group.as_ref(), Group::end_hold);
@@ -113,9 +113,16 @@ impl Machine {
 
     /// Returns a job that the entry's caller may change, if the job is pending. `rule` tells the
     /// user why another status is rejected.
-    pub(in crate::queue) fn pending_job(&self, id: JobId, rule: &str) -> Result<&Job, ChangeError> {
-        let job =
-            self.jobs.get(&id).filter(|_| !self.is_hidden(id)).ok_or(ChangeError::NotFound)?;
+    pub(in crate::queue) fn require_changeable_pending(
+        &self,
+        id: JobId,
+        rule: &str,
+    ) -> Result<&Job, ChangeError> {
+        let job = self
+            .jobs
+            .get(&id)
+            .filter(|_| !self.is_hidden_from_caller(id))
+            .ok_or(ChangeError::NotFound)?;
         if job.status != Status::Pending {
             let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
@@ -131,7 +138,7 @@ impl Machine {
         end: &End,
         held: Option<Millis>,
     ) {
-        let (now, wall) = (self.now, self.wall());
+        let (now, wall) = (self.now, self.applied_wall_time());
         let may_be_death = !end.reported && self.level >= Level::RESILIENCE;
         self.change_job(id, |job| {
             let end = (end.reported, end.exit_code, end.error.as_deref());
@@ -160,11 +167,11 @@ impl Machine {
         if job.options().is_at_most_once() {
             return self.finish_job(
                 id,
-                outcome_unknown(why.unwrap_or("its worker gave it back")),
+                unknown_outcome_failure(why.unwrap_or("its worker gave it back")),
                 events,
             );
         }
-        let interrupted = self.interruptions(job);
+        let interrupted = self.interruptions_after_release(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {
             let times = if interrupted == 1 { "once" } else { &format!("{interrupted} times") };
             let limit = match max {
@@ -189,7 +196,7 @@ impl Machine {
         why: Option<&str>,
         interrupted: Option<u32>,
     ) {
-        let (now, error) = (self.wall(), with_cause(GIVEN_BACK.text(), why));
+        let (now, error) = (self.applied_wall_time(), with_cause(GIVEN_BACK.text(), why));
         self.change_job(id, |job| {
             let past = attempt_record(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
@@ -201,7 +208,7 @@ impl Machine {
     }
 
     /// Returns the interruption count that a running job would have after a release now.
-    fn interruptions(&self, job: &Job) -> u32 {
+    fn interruptions_after_release(&self, job: &Job) -> u32 {
         let before = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
         let has_begun = job
             .run
@@ -237,12 +244,12 @@ impl Machine {
             .collect();
         if !orphans.is_empty() {
             // These jobs fail last, so that the dependents that were retried with them fail too.
-            self.fail_orphans(std::mem::take(&mut orphans), events);
+            self.fail_for_purged_prerequisites(std::mem::take(&mut orphans), events);
             // That released their unique keys, so the jobs that needed a key get one more try.
             for (_, id, outcome) in &mut outcomes {
                 if matches!(outcome, RetryOutcome::Taken(_)) {
                     *outcome = self.retry_one(*id, mode, &mut searches_left, &mut orphans);
-                    self.fail_orphans(std::mem::take(&mut orphans), events);
+                    self.fail_for_purged_prerequisites(std::mem::take(&mut orphans), events);
                 }
             }
         }
@@ -263,11 +270,15 @@ impl Machine {
     /// checkpoints is rejected if its members are retried with it.
     pub(super) fn is_retried_last(&self, job: &Job) -> bool {
         self.level >= Level::RESILIENCE && self.unmet_prerequisites(job).purged.is_some()
-            || self.may_need_restart(job)
+            || self.retry_may_outdate_checkpoints(job)
     }
 
     /// Fails retried jobs, each of which is paired with its purged prerequisite.
-    fn fail_orphans(&mut self, orphans: Vec<(JobId, JobId)>, events: &mut Vec<Event>) {
+    fn fail_for_purged_prerequisites(
+        &mut self,
+        orphans: Vec<(JobId, JobId)>,
+        events: &mut Vec<Event>,
+    ) {
         for (id, prerequisite) in orphans {
             let reason = purged_input_error(&format!("{PREREQUISITE}{prerequisite}"), id);
             self.finish_job(id, End::decided(Status::Failed, &reason), events);
@@ -283,25 +294,26 @@ impl Machine {
         searches_left: &mut usize,
         orphans: &mut Vec<(JobId, JobId)>,
     ) -> RetryOutcome {
-        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id)).map(Arc::clone);
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id)).map(Arc::clone);
         let Some(job) = job else { return RetryOutcome::NotFound };
         // An array has nothing to run, so it always waits for its elements.
         let ignores_after = ignores_after && !job.is_array();
         let waits_since_retry =
             job.extra.as_ref().is_some_and(|it| it.forgiven > 0 && it.is_tied_up());
         if ignores_after && job.status == Status::Pending && waits_since_retry {
-            self.ignore_after(id);
+            self.clear_start_conditions(id);
             return RetryOutcome::Retried;
         }
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if !restarts && self.retry_needs_restart(&job, ignores_after) {
+        if !restarts && self.retry_has_stale_checkpoints(&job, ignores_after) {
             return RetryOutcome::Refused(job.status);
         }
         // The key's user may be a later job of the same ordered group, so waiting could deadlock.
-        let holder = self.holder_of(&job.queue, job.options()).filter(|holder| *holder != id);
-        if let Some(holder) = holder.or_else(|| self.key_user(&job)) {
+        let holder =
+            self.unique_key_holder_for(&job.queue, job.options()).filter(|holder| *holder != id);
+        if let Some(holder) = holder.or_else(|| self.started_job_with_same_key(&job)) {
             return RetryOutcome::Taken(holder);
         }
         let unmet = if ignores_after {
@@ -313,7 +325,7 @@ impl Machine {
             return RetryOutcome::Cycle(other);
         }
         // An array follows its elements, so an element cannot run if its array cannot be retried.
-        if let Some(array) = self.ended_array_of(&job) {
+        if let Some(array) = self.failed_or_cancelled_array_of(&job) {
             let outcome = self.retry_one(array, RetryMode::default(), searches_left, orphans);
             if outcome != RetryOutcome::Retried {
                 return outcome;
@@ -323,9 +335,9 @@ impl Machine {
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
-        self.update_block(id);
+        self.refresh_job_blocked_state(id);
         if ignores_after {
-            self.ignore_after(id);
+            self.clear_start_conditions(id);
         } else if let Some(other) = unmet.purged {
             orphans.push((id, other));
         } else {
@@ -340,7 +352,7 @@ impl Machine {
         let keeps_start = keeps_order && !starts_now && !is_planted(Bug::RetryStartsEarly);
         let retried_at = (keeps_order && waits != 0).then_some(self.next_finish_order);
         let start_ms = self.earliest_start(ended).filter(|_| keeps_start);
-        let (held_ms, expires_ms) = self.hold_until(start_ms, ended.options());
+        let (held_ms, expires_ms) = self.held_and_expiry_times_ms(start_ms, ended.options());
         let output = self.output_after_retry(ended);
         self.change_job(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
@@ -359,18 +371,18 @@ impl Machine {
                 extra.waits = waits;
                 (extra.output, extra.retained_for) = (output, None);
             });
-            job.with_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
+            job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
         });
-        self.reopen_member(ended.batch(), ended.status);
+        self.mark_member_unfinished(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {
-            self.lock_until_end(&job);
+            self.lock_key_until_job_ends(&job);
             self.lock_for_duration(&job);
         }
     }
 
     /// Purges a job to free memory or disk space, unless it is retained as an input. Below
     /// [`Level::RESILIENCE`], a failed job is purged too, and counted as dropped.
-    pub(in crate::queue) fn drop_job(&mut self, id: JobId) -> PurgeOutcome {
+    pub(in crate::queue) fn purge_to_free_space(&mut self, id: JobId) -> PurgeOutcome {
         let is_dead = self.jobs.get(&id).is_some_and(|job| job.status == Status::Failed);
         // A cancelled job may have been retried and have failed since the leader chose it.
         if is_dead && self.level >= Level::RESILIENCE {
@@ -403,7 +415,7 @@ fn with_cause(text: &str, cause: Option<&str>) -> String {
 }
 
 /// Returns the ending of an at-most-once job whose attempt ended without a result.
-pub(in crate::queue) fn outcome_unknown(why: &str) -> End {
+pub(in crate::queue) fn unknown_outcome_failure(why: &str) -> End {
     let why = truncate(why, PAST_ERROR_BYTES_MAX);
     let reason =
         format!("{OUTCOME_UNKNOWN}{why}; the job runs at most once, so it was not requeued");

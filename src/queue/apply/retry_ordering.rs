@@ -30,7 +30,7 @@ impl Job {
         // the error text.
         let error = self.ending.as_ref().filter(|it| !it.reported).and_then(|it| it.error.as_ref());
         self.extra.as_ref().is_some_and(|extra| extra.waits >> bit & 1 == 1)
-            || error.is_some_and(|error| phrases::names_old_prerequisite(error, prerequisite))
+            || error.is_some_and(|error| phrases::is_old_prerequisite_error(error, prerequisite))
     }
 }
 
@@ -42,7 +42,7 @@ impl Machine {
     }
 
     /// Returns whether waiting for job `id` can ever end. `sequence` identifies the waiting job.
-    pub(in crate::queue) fn can_be_awaited(&self, id: JobId, sequence: u64) -> bool {
+    pub(in crate::queue) fn can_wait_on_job_end(&self, id: JobId, sequence: u64) -> bool {
         let job = self.jobs.get(&id);
         if self.level < Level::ORDERING {
             return job.is_some_and(|job| !job.status.is_final() && job.sequence < sequence);
@@ -111,31 +111,31 @@ impl Machine {
             && !constraints.has_lost_member;
         self.change_job(id, |job| {
             job.with_members(|members| members.released = false);
-            job.with_constraints(|it| it.awaits_retries = awaits_retries);
+            job.modify_constraints(|it| it.awaits_retries = awaits_retries);
         });
-        self.check_batch(id);
+        self.schedule_callback_if_done(id);
     }
 
     /// Lets a pending job start regardless of its prerequisites, its batch and its start time.
-    pub(in crate::queue) fn ignore_after(&mut self, id: JobId) {
+    pub(in crate::queue) fn clear_start_conditions(&mut self, id: JobId) {
         self.change_job(id, |job| {
             if job.members().is_some_and(|members| !members.released) {
                 job.release_callback(true);
             }
             job.with_extra(|extra| (extra.waits, extra.held_ms) = (0, None));
-            job.with_constraints(|it| it.ignores_after = true);
+            job.modify_constraints(|it| it.ignores_after = true);
         });
     }
 
     /// Returns whether a job that is about to be assigned needs [`Machine::hold_if_premature`].
-    pub(in crate::queue) fn may_be_premature(&self, job: &Job) -> bool {
+    pub(in crate::queue) fn needs_premature_start_check(&self, job: &Job) -> bool {
         self.level >= Level::ORDERING && (job.options().is_tied() || !self.stopping.is_empty())
     }
 
     /// Removes a job from its ready line if starting now would be premature. Returns whether it was
     /// removed.
     pub(in crate::queue) fn hold_if_premature(&mut self, id: JobId) -> bool {
-        self.update_block(id);
+        self.refresh_job_blocked_state(id);
         let Some(job) = self.jobs.get(&id) else { return false };
         let constraints = job.constraints();
         if !constraints.ignores_after {
@@ -158,7 +158,7 @@ impl Machine {
 
     /// Fails the jobs that were waiting for a retry of a purged job. A purged job can never be
     /// retried.
-    pub(in crate::queue) fn notify_purged(&mut self, job: &Job) {
+    pub(in crate::queue) fn fail_dependents_of_purged(&mut self, job: &Job) {
         if self.level < Level::ORDERING || job.status == Status::Completed {
             return;
         }
@@ -173,14 +173,14 @@ impl Machine {
         };
         if self.prerequisite(job, id).is_some_and(is_affected) {
             self.change_job(id, |callback| {
-                callback.with_constraints(|it| {
+                callback.modify_constraints(|it| {
                     (it.has_lost_member, it.awaits_retries) = (true, false);
                 });
             });
-            self.check_batch(id);
+            self.schedule_callback_if_done(id);
         } else if job.is_array() {
             // The callback may have been waiting for the array's elements to stop.
-            self.check_batch(id);
+            self.schedule_callback_if_done(id);
         }
     }
 }

@@ -230,7 +230,7 @@ impl Machine {
     }
 
     /// Records the withdrawal of a running job's attempt.
-    pub(in crate::queue) fn begin_stop(&mut self, id: JobId) {
+    pub(in crate::queue) fn mark_attempt_stopping(&mut self, id: JobId) {
         if self.level < Level::ORDERING || is_planted(Bug::CancelFreesAtOnce) {
             return;
         }
@@ -259,57 +259,63 @@ impl Machine {
     }
 
     pub(in crate::queue) fn add_stopping(&mut self, attempt: StoppingAttempt) {
-        self.count_stopping(&attempt, |count| count + 1);
+        self.update_stopping_counts(&attempt, |count| count + 1);
         self.stopping.insert(attempt);
     }
 
     /// Passes a stopping attempt to the incarnation that has adopted it.
-    pub(in crate::queue) fn move_stop(&mut self, id: JobId, incarnation: Incarnation) {
+    pub(in crate::queue) fn transfer_stopping_attempt(
+        &mut self,
+        id: JobId,
+        incarnation: Incarnation,
+    ) {
         if let Some(attempt) = self.stopping.remove(id) {
             self.stopping.insert(StoppingAttempt { incarnation, ..attempt });
         }
     }
 
-    fn count_stopping(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
+    fn update_stopping_counts(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
         self.indexes.change_stopping(&attempt.queue, change);
-        self.change_group(&attempt.queue, attempt.group.as_ref(), |it| it.change_stopping(change));
+        self.change_group(&attempt.queue, attempt.group.as_ref(), |it| {
+            it.update_stopping_count(change)
+        });
     }
 
     /// Ends a stopping attempt and releases its resources. Does nothing for any other attempt.
-    pub(in crate::queue) fn end_stop(&mut self, id: JobId, fence: Fence) {
+    pub(in crate::queue) fn finish_stopping_attempt(&mut self, id: JobId, fence: Fence) {
         if self.stopping.get(id).is_none_or(|attempt| attempt.fence != fence) {
             return;
         }
         let Some(attempt) = self.stopping.remove(id) else { return };
         self.leases.remove(id);
         self.allocations.remove(id);
-        self.registry.invalidate_room(&attempt.worker);
-        self.count_stopping(&attempt, |count| count - 1);
+        self.registry.invalidate_cached_room(&attempt.worker);
+        self.update_stopping_counts(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.
-            Status::Pending | Status::Running => self.update_block(id),
+            Status::Pending | Status::Running => self.refresh_job_blocked_state(id),
             status @ (Status::Completed | Status::Failed | Status::Cancelled) => {
                 self.notify_dependents(id, status);
             }
         }
         if let Some(holder) = attempt.unique_key().and_then(|it| self.uniques.holder(&it, self.now))
         {
-            self.update_block(holder);
+            self.refresh_job_blocked_state(holder);
         }
         if let Some(callback) = attempt.batch {
-            self.check_batch(callback);
+            self.schedule_callback_if_done(callback);
             self.notify_if_array_stopped(callback);
         }
     }
 
     /// Ends the stopping attempts of a worker whose incarnation is over, unless they are detached.
-    pub(in crate::queue) fn end_worker_stops(&mut self, worker: &WorkerId) {
+    pub(in crate::queue) fn finish_worker_stopping_jobs(&mut self, worker: &WorkerId) {
         let attached =
             self.stopping.by_worker(worker).filter(|it| self.leases.detachment(it.job).is_none());
         let attempts = attached.take(ENDED_PER_WORKER_MAX);
         let attempts: Vec<_> = attempts.map(|attempt| (attempt.job, attempt.fence)).collect();
         for (job, fence) in attempts {
-            self.end_stop(job, fence);
+            self.finish_stopping_attempt(job, fence);
         }
     }
 
@@ -319,17 +325,17 @@ impl Machine {
     /// Ending an attempt immediately unblocks only two jobs: the attempt's own job and the holder
     /// of the unique key. Other jobs are checked again at the attempt's deadline. This limits the
     /// work per entry.
-    pub(in crate::queue) fn update_block(&mut self, id: JobId) {
+    pub(in crate::queue) fn refresh_job_blocked_state(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id).filter(|job| job.status == Status::Pending) else {
             return;
         };
         let soonest = Millis(self.now.0.saturating_add(RECHECK_MS));
         let until = self.stopping.blocker_of(job).map(|attempt| attempt.deadline_ms.max(soonest));
-        let block = (until, self.key_user(job).is_some());
+        let block = (until, self.started_job_with_same_key(job).is_some());
         let constraints = job.constraints();
         if block != (constraints.blocked_until_ms, constraints.awaits_key) {
             self.change_job(id, |job| {
-                job.with_constraints(|it| (it.blocked_until_ms, it.awaits_key) = block);
+                job.modify_constraints(|it| (it.blocked_until_ms, it.awaits_key) = block);
             });
         }
     }

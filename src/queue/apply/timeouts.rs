@@ -31,7 +31,7 @@ pub(in crate::queue) fn grace_ms(options: &Options) -> u64 {
 }
 
 /// Returns the time from an assignment to its deadline, without extensions.
-fn allowed_ms(job: &Job) -> Option<u64> {
+fn timeout_plus_grace_ms(job: &Job) -> Option<u64> {
     let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
     Some(job.options().timeout_ms?.saturating_add(grace_ms(job.options()) + delay_ms))
 }
@@ -49,7 +49,7 @@ pub(crate) struct Overdue {
 impl Machine {
     /// Returns the deadline of an attempt that is being assigned.
     pub(in crate::queue) fn deadline_of(&self, job: &Job, run: &Run) -> Option<Millis> {
-        let allowed_ms = allowed_ms(job)?;
+        let allowed_ms = timeout_plus_grace_ms(job)?;
         if self.level < Level::ORDERING || is_planted(Bug::TimeoutUnenforced) {
             return None;
         }
@@ -75,7 +75,8 @@ impl Machine {
             // An adoption may have moved the deadline past a jump of the log's clock. The leader
             // must not wait for the length of that jump.
             if self.level >= Level::RESILIENCE {
-                let ms = allowed_ms(running)?.saturating_add(running.constraints().extension_ms);
+                let ms = timeout_plus_grace_ms(running)?
+                    .saturating_add(running.constraints().extension_ms);
                 since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
             }
             Some(Overdue { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
@@ -88,9 +89,14 @@ impl Machine {
 
     /// Ends an attempt that is past its deadline. Rechecks the deadline, because the attempt may
     /// have been extended after the leader's proposal.
-    pub(in crate::queue) fn expire(&mut self, id: JobId, fence: Fence, events: &mut Vec<Event>) {
+    pub(in crate::queue) fn expire_overdue_attempt(
+        &mut self,
+        id: JobId,
+        fence: Fence,
+        events: &mut Vec<Event>,
+    ) {
         if self.stopping.get(id).is_some_and(|attempt| attempt.deadline_ms <= self.now) {
-            self.end_stop(id, fence);
+            self.finish_stopping_attempt(id, fence);
         }
         let Some(job) = self.jobs.get(&id).filter(|job| job.fence() == Some(fence)) else { return };
         // A detached attempt may have finished in time. Its worker enforces the timeout.
@@ -105,17 +111,17 @@ impl Machine {
         events.extend(withdrawal_event(job));
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.
-        self.begin_stop(id);
+        self.mark_attempt_stopping(id);
         self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
-        self.update_block(id);
+        self.refresh_job_blocked_state(id);
     }
 
     /// Gives a worker that has regained contact time to report an attempt or to extend it.
-    pub(in crate::queue) fn allow_late_report(&mut self, id: JobId) {
+    pub(in crate::queue) fn extend_deadline_on_reconnect(&mut self, id: JobId) {
         let earliest = Millis(self.now.0.saturating_add(LEASE_MS));
         if self.jobs.get(&id).and_then(|job| job.deadline_ms()).is_some_and(|at| at < earliest) {
             self.change_job(id, |job| {
-                job.with_constraints(|it| {
+                job.modify_constraints(|it| {
                     it.deadline_ms = Some(Millis(earliest.0.saturating_sub(it.extension_ms)));
                 });
             });
@@ -123,13 +129,16 @@ impl Machine {
     }
 
     /// Postpones the deadline of a running attempt.
-    pub(in crate::queue) fn extend(&mut self, extension: &Extension) -> UpdateOutcome {
+    pub(in crate::queue) fn extend_attempt_deadline(
+        &mut self,
+        extension: &Extension,
+    ) -> UpdateOutcome {
         if let Some(rejection) = self.rejection_unless_running(extension.job, extension.fence) {
             return rejection;
         }
         let total_ms = extension.total_ms.min(DURATION_MS_MAX);
         self.change_job(extension.job, |job| {
-            job.with_constraints(|it| {
+            job.modify_constraints(|it| {
                 if it.deadline_ms.is_some() {
                     it.extension_ms = it.extension_ms.max(total_ms);
                 }

@@ -25,21 +25,25 @@ impl Machine {
             return Some(self.now);
         }
         let timer = self.first_timer().map(|(at, _)| at);
-        let others = [self.groups_wake_ms(), self.cleanup_ms(), self.bulk.wake_ms(self.now)];
+        let others = [
+            self.next_group_deadline_ms(),
+            self.next_idle_cleanup_ms(),
+            self.bulk.wake_ms(self.now),
+        ];
         others.into_iter().fold(timer, min_of_options)
     }
 
     /// Returns the timer that expires first, and its log time.
     fn first_timer(&self) -> Option<(Millis, Timer)> {
         let timer = self.indexes.timers().get_min().map(|(timer, ())| timer.clone());
-        let date = self.indexes.dates().get_min();
+        let date = self.indexes.held_until_dates().get_min();
         let date = date.map(|((at, id), ())| (self.calendar.to_log(*at), Timer::Job(*id)));
         min_of_options(timer, date)
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.
     pub(in crate::queue) fn fire_timers(&mut self, events: &mut Vec<Event>) {
-        self.wake_groups();
+        self.fire_due_group_timers();
         for _ in 0..FIRED_PER_ENTRY_MAX {
             let Some((_, timer)) = self.first_timer().filter(|(at, _)| *at <= self.now) else {
                 break;
@@ -74,7 +78,7 @@ impl Machine {
                 });
             }
             (Status::Pending, Some(extra)) if is_due(extra.blocked_until_ms()) => {
-                self.update_block(id)
+                self.refresh_job_blocked_state(id)
             }
             _ => unreachable!("job {id} has no timer to fire"),
         }

@@ -22,7 +22,7 @@ pub fn held_until_end(job: &Job) -> Option<Place> {
 
 impl Machine {
     /// Returns the holder of the key in these options.
-    pub(in crate::queue) fn holder_of(
+    pub(in crate::queue) fn unique_key_holder_for(
         &self,
         queue: &QueueName,
         options: &Options,
@@ -36,12 +36,12 @@ impl Machine {
     }
 
     /// Returns the other job that released this job's unique key and has not finished.
-    pub(in crate::queue) fn key_user(&self, job: &Job) -> Option<JobId> {
+    pub(in crate::queue) fn started_job_with_same_key(&self, job: &Job) -> Option<JobId> {
         self.uniques.released_by(&held_until_end(job)?).filter(|user| *user != job.id)
     }
 
     /// Turns a job that has started from its key's holder into the key's user.
-    pub(in crate::queue) fn release_key(&mut self, id: JobId) {
+    pub(in crate::queue) fn release_key_on_start(&mut self, id: JobId) {
         let Some(place) = self.jobs.get(&id).and_then(|job| held_until_end(job)) else { return };
         self.unlock(id);
         self.uniques.set_released(place, id);
@@ -55,7 +55,8 @@ impl Machine {
         options: &Options,
     ) -> Result<[Option<JobId>; 2], SubmitOutcome> {
         let holder = self.holder_to_replace(new, options)?;
-        match self.user_to_replace(&new.queue, options).filter(|user| Some(*user) != holder) {
+        match self.retrying_job_to_replace(&new.queue, options).filter(|user| Some(*user) != holder)
+        {
             Some(user) if self.has_dependents_or_batch(user) => {
                 match self.is_same_except_replace(user, new, options) {
                     true => Ok([holder, None]),
@@ -68,7 +69,11 @@ impl Machine {
 
     /// Returns the key's user if it waits for another attempt and a new job asks to replace it. A
     /// job that names the user as a prerequisite asks to run after it instead.
-    pub(super) fn user_to_replace(&self, queue: &QueueName, options: &Options) -> Option<JobId> {
+    pub(super) fn retrying_job_to_replace(
+        &self,
+        queue: &QueueName,
+        options: &Options,
+    ) -> Option<JobId> {
         if !options.replace || self.level < Level::RESILIENCE {
             return None;
         }
@@ -89,7 +94,7 @@ impl Machine {
         new: &NewJob,
         options: &Options,
     ) -> Result<Option<JobId>, SubmitOutcome> {
-        let Some(holder) = self.holder_of(&new.queue, options) else { return Ok(None) };
+        let Some(holder) = self.unique_key_holder_for(&new.queue, options) else { return Ok(None) };
         if !options.replace {
             if self.level >= Level::ORDERING && !self.has_same_dependencies(holder, new, options) {
                 return Err(SubmitOutcome::Untied(Untied::HolderNotTied(holder)));
@@ -136,7 +141,7 @@ impl Machine {
     }
 
     /// Acquires the key of an unfinished job, unless the key is held for a fixed period.
-    pub(in crate::queue) fn lock_until_end(&mut self, job: &Job) {
+    pub(in crate::queue) fn lock_key_until_job_ends(&mut self, job: &Job) {
         let Some(place) = held_until_end(job).filter(|_| !job.status.is_final()) else { return };
         match job.constraints().has_released_key {
             true => self.uniques.set_released(place, job.id),
@@ -165,7 +170,7 @@ impl Machine {
     }
 
     /// Releases a finished job's unique key, unless the key is timed.
-    pub(in crate::queue) fn unlock_ended(&mut self, id: JobId) {
+    pub(in crate::queue) fn unlock_key_of_finished_job(&mut self, id: JobId) {
         // Skip the job lookup in the common case that no keys are held.
         if self.uniques.is_empty() {
             return;
@@ -176,7 +181,7 @@ impl Machine {
             self.uniques.unlock(&place);
         } else if self.uniques.released_by(&place) == Some(id) {
             self.uniques.clear_released(&place);
-            holder.into_iter().for_each(|successor| self.update_block(successor));
+            holder.into_iter().for_each(|successor| self.refresh_job_blocked_state(successor));
         }
     }
 }

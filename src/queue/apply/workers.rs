@@ -10,7 +10,7 @@ use crate::jobs::lease::ProcessClaim;
 use crate::jobs::resources::{Resources, Selection};
 use crate::phrases::{LOST_CONTACT, PREFETCHED, WAS_LOST, WAS_RESTARTED, WORKER};
 use crate::queue::apply::jobs::withdrawal_event;
-use crate::queue::apply::retries::outcome_unknown;
+use crate::queue::apply::retries::unknown_outcome_failure;
 use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::{End, Job};
@@ -44,11 +44,13 @@ impl Machine {
     #[must_use]
     pub fn is_succeeded_by(&self, new: &Registration) -> bool {
         let former = self.registry.get(&new.worker).map(|former| former.incarnation);
-        is_valid(new) && new.incarnation.may_follow(former) && former < Some(new.incarnation)
+        is_valid_registration(new)
+            && new.incarnation.may_follow(former)
+            && former < Some(new.incarnation)
     }
 
     /// Registers a worker that obeys long leases.
-    pub(in crate::queue) fn register_process(
+    pub(in crate::queue) fn register_with_leases(
         &mut self,
         new: &Registration,
         claim: &ProcessClaim,
@@ -75,7 +77,7 @@ impl Machine {
         claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) -> RegisterOutcome {
-        if !is_valid(new) || claim.is_some_and(|claim| !is_valid_claim(new, claim)) {
+        if !is_valid_registration(new) || claim.is_some_and(|claim| !is_valid_claim(new, claim)) {
             return RegisterOutcome::Invalid;
         }
         let former = self.registry.get(&new.worker).cloned();
@@ -87,7 +89,7 @@ impl Machine {
                 return RegisterOutcome::Exhausted;
             }
             self.insert_incarnation(new, Fence(0), Intake::Open);
-            self.attach_process(&new.worker, claim, events);
+            self.register_process_and_adopt(&new.worker, claim, events);
             return RegisterOutcome::Registered;
         };
         if former.incarnation == new.incarnation {
@@ -95,7 +97,7 @@ impl Machine {
                 WorkerState::Live => {
                     // The worker may have registered before the cluster supported leases.
                     if let Some(claim) = claim.filter(|_| !self.supports_leases(&new.worker)) {
-                        self.declare_process(&new.worker, claim);
+                        self.record_process_claim(&new.worker, claim);
                     }
                     RegisterOutcome::Registered
                 }
@@ -112,7 +114,7 @@ impl Machine {
         let same_process = new.gave_up == Some(former.incarnation);
         let crash = (!same_process).then(|| Crash::from_worker(self, &former));
         let former = self.detach_attempts(former, claim, crash);
-        self.reserve_for_changes(&former, events);
+        self.preallocate_changes(&former, events);
         if let Some(crash) = crash {
             self.requeue_after_crash(&former, crash, WAS_RESTARTED.text(), events);
         } else {
@@ -125,7 +127,7 @@ impl Machine {
         self.end_incarnation(&former.id);
         let intake = former.intake.after_restart(same_process);
         self.insert_incarnation(new, former.last_assigned, intake);
-        self.attach_process(&new.worker, claim, events);
+        self.register_process_and_adopt(&new.worker, claim, events);
         RegisterOutcome::Registered
     }
 
@@ -138,8 +140,8 @@ impl Machine {
             tags: new.tags.clone(),
             state: WorkerState::Live,
             intake,
-            registered_ms: self.wall(),
-            since_ms: self.wall(),
+            registered_ms: self.applied_wall_time(),
+            since_ms: self.applied_wall_time(),
             last_assigned,
             owner: self.by.as_ref().and_then(|by| by.token),
             running: OrdMap::new(),
@@ -173,7 +175,7 @@ impl Machine {
         for (job, fence) in &given.jobs {
             let is_own = self.stopping.get(*job).is_some_and(|it| it.worker == given.worker);
             if is_own && self.leases.detachment(*job).is_none() {
-                self.end_stop(*job, *fence);
+                self.finish_stopping_attempt(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.is_running_with_fence(*job, *fence) {
                 self.requeue_lost(*job, Loss::Released { why: None }, events);
@@ -181,7 +183,7 @@ impl Machine {
             }
         }
         if given.leaving {
-            self.reserve_for_changes(&worker, events);
+            self.preallocate_changes(&worker, events);
             for (fence, job) in &worker.running {
                 if self.is_running_with_fence(*job, *fence) {
                     self.requeue_lost(*job, Loss::Released { why: None }, events);
@@ -206,7 +208,7 @@ impl Machine {
         let crash = Crash::from_worker(self, &worker);
         let worker = self.detach_attempts(worker, None, Some(crash));
         self.mark_departed(&worker, WorkerState::Lost);
-        self.reserve_for_changes(&worker, events);
+        self.preallocate_changes(&worker, events);
         self.requeue_after_crash(&worker, crash, WAS_LOST.text(), events);
         true
     }
@@ -237,24 +239,24 @@ impl Machine {
             WorkerState::Lost | WorkerState::Live => What::WorkerLost,
         };
         self.record_worker_change(what, &worker.id);
-        self.registry.put(Worker { state, since_ms: self.wall(), ..worker.clone() });
+        self.registry.put(Worker { state, since_ms: self.applied_wall_time(), ..worker.clone() });
         self.end_incarnation(&worker.id);
     }
 
     /// Drops the state of a worker process that no longer runs anything.
     fn end_incarnation(&mut self, worker: &WorkerId) {
-        self.end_worker_stops(worker);
+        self.finish_worker_stopping_jobs(worker);
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
         self.allocations.set_offer(worker, Resources::NONE);
         self.registry.set_selection(worker, Selection::default());
     }
 
-    pub(super) fn declare_process(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
+    pub(super) fn record_process_claim(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
         self.allocations.set_offer(worker, claim.resources.clone());
         self.registry.set_selection(worker, claim.selection.clone());
-        self.registry.invalidate_room(worker);
+        self.registry.invalidate_cached_room(worker);
     }
 
     fn is_running_with_fence(&self, job: JobId, fence: Fence) -> bool {
@@ -264,7 +266,7 @@ impl Machine {
     }
 
     /// Reserves space for the changes and events of a worker's jobs; there may be thousands.
-    fn reserve_for_changes(&mut self, worker: &Worker, events: &mut Vec<Event>) {
+    fn preallocate_changes(&mut self, worker: &Worker, events: &mut Vec<Event>) {
         self.changes.reserve(worker.running.len());
         events.reserve(worker.running.len());
     }
@@ -281,21 +283,21 @@ impl Machine {
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
             return self.finish_job(
                 id,
-                outcome_unknown(&format!("{WORKER}{worker} {fate}")),
+                unknown_outcome_failure(&format!("{WORKER}{worker} {fate}")),
                 events,
             );
         }
         if blame == Blame::Prefetched {
             let error = format!("{WORKER}{worker} {fate}; {PREFETCHED}");
             self.requeue_for_retry(id, &End::decided(Status::Failed, &error), None);
-            self.change_job(id, Job::record_prefetched_death);
+            self.change_job(id, Job::excuse_unstarted_attempt);
             return;
         }
         if blame != Blame::Charged {
             let why = format!("{WORKER}{worker} {fate}");
             self.requeue(id, Some(&why), None);
             if blame == Blame::Unclear {
-                self.change_job(id, Job::record_unclear_death);
+                self.change_job(id, Job::record_unattributed_crash);
             }
             return;
         }
@@ -317,11 +319,11 @@ impl Machine {
     }
 }
 
-pub(in crate::queue) fn is_valid(new: &Registration) -> bool {
+pub(in crate::queue) fn is_valid_registration(new: &Registration) -> bool {
     let is_foreign = new.serves != Serves::Commands && new.worker.is_built_in();
     (1..=WORKER_SLOTS_MAX).contains(&new.slots)
         && !is_foreign
-        && is_valid_serves(&new.serves)
+        && is_valid_queue_list(&new.serves)
         && new.tags.fault().is_none()
 }
 
@@ -331,7 +333,7 @@ fn is_valid_claim(new: &Registration, claim: &ProcessClaim) -> bool {
 }
 
 /// Returns whether the queue list is non-empty, free of duplicates and within the limit.
-pub(in crate::queue) fn is_valid_serves(serves: &Serves) -> bool {
+pub(in crate::queue) fn is_valid_queue_list(serves: &Serves) -> bool {
     match serves {
         Serves::Commands => true,
         Serves::Payloads(queues) => {

@@ -48,12 +48,12 @@ impl Calendar {
     }
 
     /// Returns the entry that last changed the offset.
-    pub(crate) fn stepped_at(&self) -> Option<Index> {
+    pub(crate) fn last_step_index(&self) -> Option<Index> {
         self.steps.last().map(|step| step.index)
     }
 
     /// If the last step went forward after a step back, returns the wall time before both.
-    pub(crate) fn reached_before_step_back(&self) -> Option<Millis> {
+    pub(crate) fn wall_time_before_step_back(&self) -> Option<Millis> {
         let [back, forward] = self.steps.last_chunk()?;
         (forward.former_offset_ms < back.former_offset_ms.min(self.offset_ms))
             .then(|| shift_time(back.log_ms, back.former_offset_ms))
@@ -73,21 +73,21 @@ impl Calendar {
     }
 
     /// Returns the wall time of the entry at `index`.
-    pub(crate) fn entry_to_wall(&self, index: Index, log_ms: Millis) -> Millis {
-        shift_time(log_ms, self.offset_before(|step| index < step.index))
+    pub(crate) fn wall_time_of_entry(&self, index: Index, log_ms: Millis) -> Millis {
+        shift_time(log_ms, self.offset_at_event(|step| index < step.index))
     }
 
     /// Returns the log time of an event. `precedes` tells whether the event came before a step.
-    fn event_to_log(&self, wall_ms: Millis, precedes: impl Fn(&Step) -> bool) -> Millis {
-        shift_time(wall_ms, self.offset_before(precedes).saturating_neg())
+    fn log_time_of_event(&self, wall_ms: Millis, precedes: impl Fn(&Step) -> bool) -> Millis {
+        shift_time(wall_ms, self.offset_at_event(precedes).saturating_neg())
     }
 
     pub(in crate::queue) fn started_at(&self, run: &Run) -> Millis {
         let index = Index(run.fence.0 / ASSIGNMENTS_PER_ENTRY_MAX);
-        self.event_to_log(run.started_ms, |step| index < step.index)
+        self.log_time_of_event(run.started_ms, |step| index < step.index)
     }
 
-    fn offset_before(&self, precedes: impl Fn(&Step) -> bool) -> i64 {
+    fn offset_at_event(&self, precedes: impl Fn(&Step) -> bool) -> i64 {
         self.steps.iter().find(|it| precedes(it)).map_or(self.offset_ms, |it| it.former_offset_ms)
     }
 
@@ -127,7 +127,7 @@ impl Machine {
     }
 
     /// Returns the wall time of the last applied entry.
-    pub(crate) fn wall(&self) -> Millis {
+    pub(crate) fn applied_wall_time(&self) -> Millis {
         self.calendar.to_wall(self.now)
     }
 
@@ -162,7 +162,9 @@ impl Machine {
     pub(crate) fn earliest_start(&self, job: &Job) -> Option<Millis> {
         let start_ms = job.start_ms()?;
         Some(match job.options().delay_ms {
-            Some(_) => self.calendar.event_to_log(start_ms, |it| job.sequence < it.next_sequence),
+            Some(_) => {
+                self.calendar.log_time_of_event(start_ms, |it| job.sequence < it.next_sequence)
+            }
             None => self.calendar.to_log(start_ms),
         })
     }
@@ -171,20 +173,21 @@ impl Machine {
     ///
     /// Both clocks must agree on that. Log time ignores a step forward. Wall time corrects a
     /// cluster that started with its clocks ahead, and took the difference for downtime.
-    pub(in crate::queue) fn older_than_at(
+    pub(in crate::queue) fn time_when_older_than(
         &self,
         order: u64,
         finished_ms: Millis,
         age_ms: u64,
     ) -> Millis {
-        let mut finished = self.calendar.event_to_log(finished_ms, |it| order < it.next_ending);
-        if finished_ms <= self.wall() {
+        let mut finished =
+            self.calendar.log_time_of_event(finished_ms, |it| order < it.next_ending);
+        if finished_ms <= self.applied_wall_time() {
             finished = finished.max(self.calendar.to_log(finished_ms));
         }
         Millis(finished.0.saturating_add(age_ms))
     }
 
-    /// Like [`Machine::older_than_at`], for a limit on age, which [`ClockChange::KeepJobs`]
+    /// Like [`Machine::time_when_older_than`], for a limit on age, which [`ClockChange::KeepJobs`]
     /// suspends.
     pub(in crate::queue) fn ages_out_at(
         &self,
@@ -192,7 +195,7 @@ impl Machine {
         finished_ms: Millis,
         age_ms: u64,
     ) -> Millis {
-        self.older_than_at(order, finished_ms, age_ms).max(self.calendar.keeps_until)
+        self.time_when_older_than(order, finished_ms, age_ms).max(self.calendar.keeps_until)
     }
 
     /// Returns the log time at which a pending job's TTL ends.

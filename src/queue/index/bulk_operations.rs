@@ -97,7 +97,7 @@ impl Operations {
     }
 
     /// Returns whether a running operation has jobs in this queue.
-    pub(crate) fn is_changing(&self, queue: &QueueName) -> bool {
+    pub(crate) fn has_running_in_queue(&self, queue: &QueueName) -> bool {
         !self.0.is_empty() && self.running().any(|(.., it)| it.queues.contains(queue))
     }
 
@@ -116,7 +116,7 @@ impl Operations {
 
     /// Removes operations until operation `id` may grow, and returns whether that succeeded.
     /// Reported operations go first, and then idle ones whose token `may_displace` accepts.
-    pub(in crate::queue) fn evict_for(
+    pub(in crate::queue) fn evict_to_make_room(
         &mut self,
         id: OperationId,
         ids_max: usize,

@@ -17,7 +17,7 @@ use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
 use crate::queue::digest::{Content, Fold, Sum};
 use crate::queue::job;
-use crate::queue::job_extra::fold_annotations;
+use crate::queue::job_extra::hash_annotations;
 use crate::types::{CronName, Index, JobId, Millis};
 
 /// A cron's accounting overhead, excluding its definition.
@@ -160,22 +160,22 @@ impl Cron {
             fold.u64(lost.refused).u64(number(lost.last_refused_ms));
             fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
             if let Some(it) = lost.last_outcome {
-                fold_outcome(it, &mut fold);
+                hash_outcome(it, &mut fold);
             }
             if !lost.health.is_empty() {
-                fold_health(lost.health, &mut fold);
+                hash_health(lost.health, &mut fold);
             }
         }
         fold.finish()
     }
 }
 
-fn fold_outcome(it: CronOutcome, fold: &mut Fold) {
+fn hash_outcome(it: CronOutcome, fold: &mut Fold) {
     fold.id(&it.job.0).u8(job::status_code(it.status)).millis(it.finished_ms).u64(it.failures);
     fold.u64(it.exit_code.map_or(u64::MAX, |code| code.cast_unsigned().into()));
 }
 
-fn fold_health(health: CronHealth, fold: &mut Fold) {
+fn hash_health(health: CronHealth, fold: &mut Fold) {
     let CronHealth {
         last_success_ms,
         lost_in_a_row,
@@ -191,7 +191,7 @@ fn fold_health(health: CronHealth, fold: &mut Fold) {
         fold.u8(b'a').id(&job.0).millis(since_ms).u8(is_stalled.into());
     }
     if let Some(outcome) = failure_command {
-        fold_outcome(outcome, fold.u8(b'f'));
+        hash_outcome(outcome, fold.u8(b'f'));
     }
 }
 
@@ -217,7 +217,7 @@ pub(in crate::queue) fn content_hash(new: &NewCron) -> Content {
     }
     // Unlike a job, a cron with other metadata is a different cron.
     if options.has_annotations() {
-        fold_annotations(options, &mut fold);
+        hash_annotations(options, &mut fold);
     }
     Content::of(fold.id(&job.0))
 }

@@ -107,7 +107,7 @@ impl CycleSearch {
     ///
     /// # Errors
     /// Fails if the search visits [`CYCLE_JOBS_MAX`] jobs without finding one of `sought`.
-    pub(in crate::queue) fn find_first(
+    pub(in crate::queue) fn find_first_reachable(
         &mut self,
         sought: &[JobId],
         start: JobId,

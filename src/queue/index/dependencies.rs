@@ -107,12 +107,12 @@ impl Dependencies {
     }
 
     /// Drops the current entry's search cache.
-    pub(in crate::queue) fn end_search(&mut self) {
+    pub(in crate::queue) fn drop_search_cache(&mut self) {
         self.cycle_search = None;
     }
 
     /// Queues a notification at a position in finish order.
-    pub(in crate::queue) fn queue_notification(&mut self, order: u64, due: Due) {
+    pub(in crate::queue) fn enqueue_notification(&mut self, order: u64, due: Due) {
         self.sum.add(due.digest_hash(order));
         self.due.insert(order, due);
     }

@@ -134,7 +134,7 @@ impl GroupLines {
     }
 
     /// Returns the jobs that keep their order.
-    pub(in crate::queue) fn order(&self) -> &Jobs {
+    pub(in crate::queue) fn jobs_in_order(&self) -> &Jobs {
         static NONE: Jobs = Jobs::Empty;
         match self {
             Self::Empty => &NONE,
@@ -143,8 +143,8 @@ impl GroupLines {
         }
     }
 
-    /// Returns the line of the first job in [`Self::order`], unless that job is held.
-    pub(super) fn first_in_order(&self) -> Option<&GroupLine> {
+    /// Returns the line of the first job in [`Self::jobs_in_order`], unless that job is held.
+    pub(super) fn line_of_first_ordered_job(&self) -> Option<&GroupLine> {
         match self {
             Self::Empty => None,
             Self::Single(line) => Some(line),
@@ -266,7 +266,8 @@ mod tests {
 
     /// Job `n` is held if `n % 3` is 2, and otherwise ready at the rank `n % 3`.
     fn job(number: u8) -> PendingJob {
-        let lane = (number % 3 < 2).then(|| Lane::first_at(QueueName::default(), number % 3));
+        let lane =
+            (number % 3 < 2).then(|| Lane::min_key_for_rank(QueueName::default(), number % 3));
         let (id, size) = (JobId([number; 16]), Size::PLAIN);
         PendingJob { sequence: number.into(), id, lane, size, keeps_order: true }
     }
@@ -286,10 +287,10 @@ mod tests {
             (0..6).filter(|it| !is_kept(it)).for_each(|number| lines.remove(&job(number)));
             assert_eq!(lines, lines_of((0..6).filter(is_kept)), "{set:b}");
 
-            let order = lines.order().iter().map(|(sequence, _)| *sequence);
+            let order = lines.jobs_in_order().iter().map(|(sequence, _)| *sequence);
             assert!(order.eq((0..6).filter(is_kept).map(u64::from)), "{set:b}");
             let first = (0..6).find(is_kept).map(job).filter(|job| job.lane.is_some());
-            let offer = lines.first_in_order().and_then(GroupLine::next_offer);
+            let offer = lines.line_of_first_ordered_job().and_then(GroupLine::next_offer);
             assert_eq!(offer.map(|offer| offer.job), first.map(|job| job.id), "{set:b}");
         }
     }

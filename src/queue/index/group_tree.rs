@@ -125,15 +125,15 @@ impl<V: Clone> GroupTree<V> {
     /// Iterates by descending size, then in key order. Each step reads at most one path.
     pub(super) fn largest_first(&self) -> impl Iterator<Item = &V> {
         // The best unvisited entry of each node that has been reached.
-        let mut candidates = BTreeMap::from_iter(self.root.best_after(None));
+        let mut candidates = BTreeMap::from_iter(self.root.next_ranked_after(None));
         std::iter::from_fn(move || {
             loop {
                 let (rank, (node, at)) = candidates.pop_first()?;
-                candidates.extend(node.best_after(Some(rank)));
+                candidates.extend(node.next_ranked_after(Some(rank)));
                 match node {
                     Node::Leaf(values) => return Some(&*values.get(at)?.item),
                     Node::Branch(children) => {
-                        candidates.extend(children.get(at)?.item.best_after(None));
+                        candidates.extend(children.get(at)?.item.next_ranked_after(None));
                     }
                 }
             }
@@ -149,7 +149,7 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    fn width(&self) -> usize {
+    fn max_entry_count(&self) -> usize {
         match self {
             Self::Leaf(_) => LEAF_WIDTH,
             Self::Branch(_) => BRANCH_WIDTH,
@@ -175,8 +175,8 @@ impl<V: Clone> Node<V> {
 
     /// If the node is full, removes and returns its right half.
     fn split(&mut self) -> Option<Self> {
-        let half = self.width() / 2;
-        (self.len() >= self.width()).then(|| match self {
+        let half = self.max_entry_count() / 2;
+        (self.len() >= self.max_entry_count()).then(|| match self {
             Self::Leaf(values) => Self::Leaf(values.split_off(half)),
             Self::Branch(children) => Self::Branch(children.split_off(half)),
         })
@@ -212,8 +212,8 @@ impl<V: Clone> Node<V> {
             insert(children, at + 1, right.into_entry());
         } else if child.len() == 0 {
             children.remove(at);
-        } else if child.len() < child.width() / 4 {
-            let len_max = child.width() * 3 / 4;
+        } else if child.len() < child.max_entry_count() / 4 {
+            let len_max = child.max_entry_count() * 3 / 4;
             merge_with_neighbour(children, at, len_max);
         }
         resized
@@ -242,7 +242,10 @@ impl<V: Clone> Node<V> {
     }
 
     /// Returns the rank and the place of this node's best entry that ranks behind `after`.
-    fn best_after<'a>(&'a self, after: Option<Rank<'a>>) -> Option<(Rank<'a>, (&'a Self, usize))> {
+    fn next_ranked_after<'a>(
+        &'a self,
+        after: Option<Rank<'a>>,
+    ) -> Option<(Rank<'a>, (&'a Self, usize))> {
         fn best_entry<'a, T>(
             all: &'a [Entry<T>],
             after: Option<Rank<'a>>,
@@ -352,7 +355,7 @@ mod tests {
 
     /// Checks a subtree's invariants, and returns its height.
     fn check(node: &Node<Value>) -> usize {
-        assert!(node.len() < node.width());
+        assert!(node.len() < node.max_entry_count());
         let Node::Branch(children) = node else { return 1 };
         let heights = children.iter().map(|child| {
             assert!(child.item.len() > 0);

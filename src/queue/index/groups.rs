@@ -45,13 +45,13 @@ pub(in crate::queue) struct GroupState {
 
 impl GroupState {
     /// Returns the limit and the rate as a queue's rules, which work the same way.
-    fn limiter(&self) -> Rules {
+    fn as_queue_rules(&self) -> Rules {
         let Self { rules: GroupRules { limit, rate, .. }, next_start_us, rests, .. } = *self;
         Rules { limit, rate, next_start_us, rests, ..Rules::default() }
     }
 
-    fn with_limiter(self, change: impl FnOnce(&mut Rules)) -> Self {
-        let mut limiter = self.limiter();
+    fn with_changed_limits(self, change: impl FnOnce(&mut Rules)) -> Self {
+        let mut limiter = self.as_queue_rules();
         change(&mut limiter);
         Self { next_start_us: limiter.next_start_us, rests: limiter.rests, ..self }
     }
@@ -64,7 +64,7 @@ impl GroupState {
         let state = match rules.rate {
             // Outside an interval, `next_start_us` may stem from the group's creation, not a start.
             Some(_) if !self.rests => self,
-            Some(rate) => self.with_limiter(|limiter| limiter.change_rate(rate, now)),
+            Some(rate) => self.with_changed_limits(|limiter| limiter.change_rate(rate, now)),
             None => Self { next_start_us: 0, rests: false, ..self },
         };
         Self { rules, ..state }
@@ -81,7 +81,7 @@ impl GroupState {
 
     /// Returns whether the fields agree with each other.
     pub(in crate::queue) fn is_valid(&self) -> bool {
-        are_valid(self.rules)
+        are_valid_group_rules(self.rules)
             && (self.rules.rate.is_some() || !self.rests && self.next_start_us == 0)
     }
 }
@@ -125,7 +125,7 @@ impl PackedState {
     }
 
     /// Returns the state if it has a rate or a hold.
-    fn timed(&self) -> Option<&GroupState> {
+    fn state_if_timed(&self) -> Option<&GroupState> {
         match self {
             Self::Untimed { .. } => None,
             Self::Timed(state) => Some(state),
@@ -133,25 +133,25 @@ impl PackedState {
     }
 
     fn wake_ms(&self) -> Option<Millis> {
-        self.timed()?.wake_ms()
+        self.state_if_timed()?.wake_ms()
     }
 
     /// Returns whether this state is untimed, and the rules would not change it.
-    fn is_untimed_under(&self, rules: GroupRules) -> bool {
+    fn is_untimed_and_up_to_date(&self, rules: GroupRules) -> bool {
         rules.rate.is_none()
             && *self == Self::Untimed { limit: rules.limit, ordered: rules.ordered }
     }
 }
 
 /// Returns whether changes could have produced these rules.
-pub(in crate::queue) fn are_valid(rules: GroupRules) -> bool {
+pub(in crate::queue) fn are_valid_group_rules(rules: GroupRules) -> bool {
     use crate::jobs::groups::GroupRuleChange::{Limit, Rate};
     (rules.limit.is_some() || !rules.ordered)
         && Limit(rules.limit).fault().is_none()
         && Rate(rules.rate).fault().is_none()
 }
 
-pub(in crate::queue) fn fold_rules(rules: GroupRules, fold: &mut Fold) {
+pub(in crate::queue) fn hash_group_rules(rules: GroupRules, fold: &mut Fold) {
     let GroupRules { limit, ordered, rate } = rules;
     let (count, per_ms) = rate.map_or((0, 0), |rate| (rate.count, rate.per_ms));
     fold.u64(u64::from(limit.unwrap_or(0))).u8(u8::from(ordered)).u64(u64::from(count)).u64(per_ms);
@@ -234,8 +234,8 @@ impl Group {
     }
 
     /// Returns how many more jobs may start now under the queue's current rules.
-    pub(in crate::queue) fn free_starts(&self, rules: GroupRules, now: Millis) -> u64 {
-        if self.state.is_untimed_under(rules) {
+    pub(in crate::queue) fn starts_allowed_now(&self, rules: GroupRules, now: Millis) -> u64 {
+        if self.state.is_untimed_and_up_to_date(rules) {
             return rules
                 .limit
                 .map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active_count()));
@@ -243,14 +243,15 @@ impl Group {
         let state = self.state();
         match state.held_until_ms {
             Some(_) => 0,
-            None => state.with_rules(rules, now).limiter().room(self.active_count(), now),
+            None => state.with_rules(rules, now).as_queue_rules().room(self.active_count(), now),
         }
     }
 
     /// Returns whether a ready job may start now under the queue's current rules.
     pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
-        let is_first = || self.lines.order().get_min().is_some_and(|(_, first)| *first == job.id);
-        self.free_starts(rules, now) > 0 && (!rules.ordered || is_first())
+        let is_first =
+            || self.lines.jobs_in_order().get_min().is_some_and(|(_, first)| *first == job.id);
+        self.starts_allowed_now(rules, now) > 0 && (!rules.ordered || is_first())
     }
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
@@ -270,7 +271,7 @@ impl Group {
 
     /// Brings the group under the queue's current rules.
     pub(in crate::queue) fn apply_rules(&mut self, rules: GroupRules, now: Millis) {
-        if self.state.is_untimed_under(rules) {
+        if self.state.is_untimed_and_up_to_date(rules) {
             return;
         }
         let mut state = self.state().with_rules(rules, now);
@@ -303,9 +304,9 @@ impl Group {
     }
 
     /// Counts a start against the rate limit, and moves the job's line to the back.
-    pub(in crate::queue) fn count_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
-        if let Some(state) = self.state.timed() {
-            self.set_state(state.with_limiter(|limiter| limiter.started(now)));
+    pub(in crate::queue) fn record_job_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
+        if let Some(state) = self.state.state_if_timed() {
+            self.set_state(state.with_changed_limits(|limiter| limiter.started(now)));
         }
         if !is_planted(Bug::GroupKeepsTurn) {
             self.set_turn(lane, turn);
@@ -317,7 +318,7 @@ impl Group {
         self.lines.set_turn(lane, turn);
     }
 
-    pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
+    pub(in crate::queue) fn update_stopping_count(&mut self, change: fn(u64) -> u64) {
         self.stopping =
             change(self.stopping_count()).try_into().expect("the attempts fit in memory");
     }
@@ -333,20 +334,20 @@ impl Group {
     }
 
     /// Ends the hold and the rate interval if they have elapsed.
-    pub(in crate::queue) fn wake(&mut self, now: Millis) {
+    pub(in crate::queue) fn clear_elapsed_timers(&mut self, now: Millis) {
         let mut state = self.state();
         state.rests = state.next_start_ms().is_some_and(|at| at > now);
         state.held_until_ms = state.held_until_ms.filter(|at| *at > now);
         self.set_state(state);
     }
 
-    fn offers(&self) -> Offered {
+    fn startable_lines(&self) -> Offered {
         let (limit, is_ordered) = self.state.limit();
         let is_full = limit.is_some_and(|limit| self.active_count() >= u64::from(limit));
         if is_full || self.state.wake_ms().is_some() {
             Offered::Few(None)
         } else if is_ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
-            Offered::Few(self.lines.first_in_order().and_then(GroupLine::next_offer))
+            Offered::Few(self.lines.line_of_first_ordered_job().and_then(GroupLine::next_offer))
         } else {
             Offered::Many(
                 self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::next_offer).collect(),
@@ -363,7 +364,7 @@ impl Group {
             state.rests && !is_planted(Bug::GroupRateForgotten) || state.held_until_ms.is_some()
         };
         self.unfinished_count() + self.stopping_count() == 0
-            && !self.state.timed().is_some_and(has_timer)
+            && !self.state.state_if_timed().is_some_and(has_timer)
     }
 
     fn summary(&self) -> Summary {
@@ -391,7 +392,7 @@ fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
     let GroupState { rules, next_start_us, rests, held_until_ms } = state;
     let mut fold = Fold::new(b'g');
     fold.bytes(queue.as_str().as_bytes()).bytes(name.as_str().as_bytes());
-    fold_rules(rules, &mut fold);
+    hash_group_rules(rules, &mut fold);
     fold.u64(next_start_us).u8(u8::from(rests));
     fold.u64(held_until_ms.map_or(0, |at| at.0.saturating_add(1))).finish() | 1
 }
@@ -434,7 +435,7 @@ pub(in crate::queue) struct Groups {
 impl Groups {
     pub(in crate::queue) fn get(&self, queue: &QueueName, name: &GroupName) -> Option<&Group> {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         self.queues.get(queue)?.get(&GroupKey::new(name))
     }
 
@@ -483,7 +484,7 @@ impl Groups {
         change: impl FnOnce(&mut Group),
     ) -> Offers {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         let groups = match self.queues.get_mut(queue) {
             Some(groups) => groups,
             None => self.queues.entry(queue.clone()).or_default(),
@@ -491,9 +492,9 @@ impl Groups {
         let (mut before, mut after) = (Summary::default(), Summary::default());
         let mut offers = Offers { before: Offered::Few(None), after: Offered::Few(None) };
         let observed_change = |group: &mut Group| {
-            (before, offers.before) = (group.summary(), group.offers());
+            (before, offers.before) = (group.summary(), group.startable_lines());
             change(group);
-            (after, offers.after) = (group.summary(), group.offers());
+            (after, offers.after) = (group.summary(), group.startable_lines());
             after.size
         };
         groups.change(&GroupKey::new(name), || Group::new(name), observed_change);

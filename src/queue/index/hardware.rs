@@ -51,14 +51,17 @@ impl Hardware {
         self.models.iter()
     }
 
-    pub(in crate::queue) fn names(&self) -> &BTreeSet<String> {
+    pub(in crate::queue) fn resource_names(&self) -> &BTreeSet<String> {
         &self.names
     }
 }
 
 /// Returns `None` if `names` has every resource that `size` needs. Otherwise returns a higher size
 /// at which an ordered search for such sizes can continue.
-pub(in crate::queue) fn skip_unknown(size: &Size, names: &BTreeSet<String>) -> Option<Size> {
+pub(in crate::queue) fn skip_unknown_resources(
+    size: &Size,
+    names: &BTreeSet<String>,
+) -> Option<Size> {
     let (at, (unknown, _)) = size.needs.iter().enumerate().find(|(_, it)| !names.contains(it.0))?;
     let next = names.range(unknown.to_owned()..).next().cloned();
     let next = next.unwrap_or_else(|| format!("{}{unknown}", char::MAX));

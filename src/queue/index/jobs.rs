@@ -44,7 +44,7 @@ pub struct Ended {
 /// [`Indexes::enter`] with the new state. Each index contains exactly the following:
 ///
 /// - `ready`: the ready jobs that have no group, and the groups that may start a job.
-/// - `groups`: the unfinished jobs that have a group. `move_member` updates this index
+/// - `groups`: the unfinished jobs that have a group. `update_group_membership` updates this index
 ///   in one step, so that a group keeps its state while its only job changes.
 /// - `timers`: the jobs and queues that have a timer.
 /// - `dates`: the jobs that wait for a wall time.
@@ -144,7 +144,7 @@ impl Indexes {
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
-            (status, Some(_)) if job.retained_for().is_some() => {
+            (status, Some(_)) if job.retaining_reader_id().is_some() => {
                 if status == Status::Failed {
                     self.dead_ids.insert(job.id, ());
                 }
@@ -162,7 +162,7 @@ impl Indexes {
             }
         }
         if let (Some(retaining), Some(ending)) = (retains, &job.ending)
-            && job.retained_for().is_none()
+            && job.retaining_reader_id().is_none()
         {
             self.touch(&job.queue);
             if retaining.has(ending.order) {
@@ -254,7 +254,7 @@ impl Indexes {
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
-            (_, Some(_)) if job.retained_for().is_some() => {
+            (_, Some(_)) if job.retaining_reader_id().is_some() => {
                 self.dead_ids.remove(&job.id);
             }
             (Status::Failed, Some(ending)) => {
@@ -302,15 +302,26 @@ impl Indexes {
     /// Updates the group of a job that has just entered the indexes. `before` describes the job
     /// before its change.
     #[inline]
-    pub(in crate::queue) fn move_member(&mut self, job: &Job, before: Option<Member>, now: Millis) {
+    pub(in crate::queue) fn update_group_membership(
+        &mut self,
+        job: &Job,
+        before: Option<Member>,
+        now: Millis,
+    ) {
         if let Some(name) = job.group() {
-            self.move_in_group(job, name, before, now);
+            self.update_named_group(job, name, before, now);
         }
     }
 
     /// Not inlined, so that a job without a group does not pay for this function's stack frame.
     #[inline(never)]
-    fn move_in_group(&mut self, job: &Job, name: &GroupName, before: Option<Member>, now: Millis) {
+    fn update_named_group(
+        &mut self,
+        job: &Job,
+        name: &GroupName,
+        before: Option<Member>,
+        now: Millis,
+    ) {
         let after = Member::from_job(job);
         if before == after {
             return;
@@ -327,10 +338,10 @@ impl Indexes {
             if let (Some(Member::Pending(job)), Some(Member::Running)) = (&before, &after)
                 && let Some(lane) = &job.lane
             {
-                group.count_start(lane, ready.next_turn(), now);
+                group.record_job_start(lane, ready.next_turn(), now);
             }
         });
-        self.move_offers(&job.queue, name, &offers);
+        self.update_group_offers(&job.queue, name, &offers);
     }
 
     /// Brings a group under its queue's current rules, and then changes it.
@@ -346,20 +357,21 @@ impl Indexes {
             group.apply_rules(rules, now);
             change(group);
         });
-        self.move_offers(queue, name, &offers);
+        self.update_group_offers(queue, name, &offers);
     }
 
     /// Adds the new offers first, so that a line keeps its turn if its only offer is replaced.
-    fn move_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
+    fn update_group_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
         let (before, after) = (offers.before.as_slice(), offers.after.as_slice());
-        let mut sized = after.iter().filter(|offer| !offer.lane().size.is_plain()).peekable();
+        let mut sized =
+            after.iter().filter(|offer| !offer.lane().size.is_one_slot_without_needs()).peekable();
         if before == after && sized.peek().is_none() {
             return;
         }
         let queue = self.queues.get_mut(name).expect("the queue of a group with jobs is indexed");
         // The group may have gained or lost a job behind the one that it offers.
         for offer in sized.filter(|offer| before.contains(offer)) {
-            self.ready.touch_group(offer.lane(), queue, offer.position);
+            self.ready.invalidate_group_skyline(offer.lane(), queue, offer.position);
         }
         for offer in after.iter().filter(|offer| !before.contains(offer)) {
             let front = GroupFront { group: group.clone(), job: offer.job };
@@ -385,12 +397,16 @@ impl Indexes {
     }
 
     /// Starts or moves the sweep of a queue's groups. See [`Groups::set_sweep`].
-    pub(in crate::queue) fn set_sweep(&mut self, queue: &QueueName, last: Option<GroupName>) {
+    pub(in crate::queue) fn set_sweep_cursor(
+        &mut self,
+        queue: &QueueName,
+        last: Option<GroupName>,
+    ) {
         self.groups.set_sweep(queue, last);
     }
 
     /// Brings at most `max` groups under their queues' current rules.
-    pub(in crate::queue) fn sweep_groups(&mut self, mut max: usize, now: Millis) {
+    pub(in crate::queue) fn apply_rules_to_groups(&mut self, mut max: usize, now: Millis) {
         while max > 0
             && let Some((queue, names)) = self.groups.advance_sweep(max)
         {
@@ -400,7 +416,11 @@ impl Indexes {
     }
 
     /// Moves the queue of a job that has just started to the back of the rotation.
-    pub(in crate::queue) fn take_turn(&mut self, job: &Job, reach: impl FnOnce() -> Reach) {
+    pub(in crate::queue) fn rotate_after_start(
+        &mut self,
+        job: &Job,
+        reach: impl FnOnce() -> Reach,
+    ) {
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
         self.ready.take_turn(&job.lane(), queue, job.group().is_some(), reach);
     }
@@ -413,11 +433,11 @@ impl Indexes {
         state: GroupState,
     ) {
         let offers = self.groups.change(queue, name, |group| group.set_state(state));
-        self.move_offers(queue, name, &offers);
+        self.update_group_offers(queue, name, &offers);
     }
 
     /// Sets the number of starts from an image.
-    pub(in crate::queue) fn restore_starts(&mut self, starts: u64) {
+    pub(in crate::queue) fn restore_start_count(&mut self, starts: u64) {
         self.ready.restore_starts(starts);
     }
 
@@ -436,7 +456,7 @@ impl Indexes {
         turn: Turn,
     ) {
         let offers = self.groups.change(&lane.queue, name, |group| group.set_turn(lane, turn));
-        self.move_offers(&lane.queue, name, &offers);
+        self.update_group_offers(&lane.queue, name, &offers);
     }
 
     /// Changes a queue's rules. An empty rule set is dropped.
@@ -472,7 +492,7 @@ impl Indexes {
             }
             queue.rules = Some(rules);
         }
-        self.sync_queue(name, was_open);
+        self.refresh_queue_state(name, was_open);
     }
 
     /// Changes the number of stopping attempts that count toward a queue's limit.
@@ -480,11 +500,11 @@ impl Indexes {
         let queue = self.queues.entry(name.clone()).or_default();
         let was_open = queue.is_open();
         queue.stopping = change(queue.stopping);
-        self.sync_queue(name, was_open);
+        self.refresh_queue_state(name, was_open);
     }
 
     /// Opens, closes or drops a queue that has just been changed.
-    fn sync_queue(&mut self, name: &QueueName, was_open: bool) {
+    fn refresh_queue_state(&mut self, name: &QueueName, was_open: bool) {
         let Some(queue) = self.queues.get(name) else { return };
         if was_open != queue.is_open() {
             self.ready.sync_queue(name, queue);
@@ -512,7 +532,7 @@ impl Indexes {
 
     #[must_use]
     pub fn wide(&self) -> &OrdMap<QueueName, ()> {
-        self.ready.wide_queues()
+        self.ready.queues_with_many_lines()
     }
 
     pub(in crate::queue) fn ready(&self) -> &ReadyLines {
@@ -532,7 +552,7 @@ impl Indexes {
         &self.timers
     }
 
-    pub(in crate::queue) fn dates(&self) -> &Ordered<(Millis, JobId), ()> {
+    pub(in crate::queue) fn held_until_dates(&self) -> &Ordered<(Millis, JobId), ()> {
         &self.dates
     }
 

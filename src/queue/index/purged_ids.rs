@@ -74,7 +74,7 @@ impl ForgottenIds {
     }
 
     /// Returns the earliest expiry if more than `count` ids are remembered.
-    pub(in crate::queue) fn first_expiry_beyond(&self, count: usize) -> Option<Millis> {
+    pub(in crate::queue) fn earliest_expiry_if_over_limit(&self, count: usize) -> Option<Millis> {
         (self.expiries.len() > count).then(|| self.expiries.get_min())?.map(|((at, _), ())| *at)
     }
 

@@ -20,7 +20,7 @@ use crate::collections::CollectExt;
 use crate::jobs::options::{PRIORITY_MAX, Tags};
 use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
-use crate::queue::index::hardware::skip_unknown;
+use crate::queue::index::hardware::skip_unknown_resources;
 use crate::queue::index::sorted_map::{Ordered, min_of_options};
 use crate::queue::queues::Queue;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -79,7 +79,7 @@ pub(in crate::queue) struct Reach {
 
 impl Reach {
     /// Returns whether a worker that serves `served` also serves another lane of the same queue.
-    pub(in crate::queue) fn includes(&self, served: &Lane, other: &Lane) -> bool {
+    pub(in crate::queue) fn also_serves_lane(&self, served: &Lane, other: &Lane) -> bool {
         other.class.work == served.class.work
             && other.class.tags.are_among(&self.tags)
             && (!self.is_dedicated || other.class.has_requirements(&other.size))
@@ -90,16 +90,16 @@ impl Lane {
     /// Returns the lowest possible key of a queue's lines.
     #[must_use]
     pub fn first_of(queue: QueueName) -> Self {
-        Self::first_at(queue, 0)
+        Self::min_key_for_rank(queue, 0)
     }
 
     /// Returns the lowest possible key of a queue's lines at one priority.
-    pub(in crate::queue) fn first_at(queue: QueueName, rank: u8) -> Self {
-        Self::first_in(queue, rank, Class::untagged(Work::Commands))
+    pub(in crate::queue) fn min_key_for_rank(queue: QueueName, rank: u8) -> Self {
+        Self::min_key_for_class(queue, rank, Class::untagged(Work::Commands))
     }
 
     /// Returns the lowest possible key of a queue's lines of one priority and class.
-    pub(in crate::queue) fn first_in(queue: QueueName, rank: u8, class: Class) -> Self {
+    pub(in crate::queue) fn min_key_for_class(queue: QueueName, rank: u8, class: Class) -> Self {
         Self { queue, rank, class, is_suspect: false, size: Size::PLAIN }
     }
 
@@ -116,13 +116,13 @@ impl Lane {
 
     /// Returns whether the line has tags or a size. A queue can have many such lines.
     fn has_tags_or_size(&self) -> bool {
-        !self.class.tags.is_empty() || !self.size.is_plain()
+        !self.class.tags.is_empty() || !self.size.is_one_slot_without_needs()
     }
 
     /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
     /// Other jobs must not starve suspects, and small jobs must not starve large ones.
     pub(in crate::queue) fn can_use_turn_of(&self, other: &Self, is_wide: bool) -> bool {
-        let has_size = other.size.is_plain()
+        let has_size = other.size.is_one_slot_without_needs()
             || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
             || is_planted(Bug::SmallJobsUseTurn);
         (self.is_suspect || !other.is_suspect) && has_size
@@ -145,7 +145,7 @@ impl Lane {
         if self.is_suspect {
             fold.u8(b's');
         }
-        if !self.size.is_plain() {
+        if !self.size.is_one_slot_without_needs() {
             fold.u8(b'z').u64(self.size.extra_slots.into());
             self.size.needs.iter().for_each(|(name, it)| _ = fold.bytes(name.as_bytes()).u64(it));
         }
@@ -297,8 +297,8 @@ impl ReadyLines {
         let (mut found, mut rest) = (Vec::new(), self.lines.range(first.clone()..));
         while let Some((lane, line)) = rest.next().filter(|(it, _)| it.has_class_of(first)) {
             #[cfg(test)]
-            crate::queue::step_counter::count();
-            match skip_unknown(&lane.size, names) {
+            crate::queue::step_counter::count_one_step();
+            match skip_unknown_resources(&lane.size, names) {
                 Some(size) => rest = self.lines.range(Lane { size, ..lane.clone() }..),
                 None => found.push((lane, line)),
             }
@@ -310,12 +310,17 @@ impl ReadyLines {
         &self.fronts
     }
 
-    pub(in crate::queue) fn other_fronts(&self) -> &OrdMap<(bool, Size), Fronts> {
+    pub(in crate::queue) fn sized_or_suspect_fronts(&self) -> &OrdMap<(bool, Size), Fronts> {
         &self.other_fronts
     }
 
-    fn move_line(&mut self, lane: &Lane, before: Option<Position>, after: Option<Position>) {
-        if !lane.is_suspect && lane.size.is_plain() {
+    fn update_line_front(
+        &mut self,
+        lane: &Lane,
+        before: Option<Position>,
+        after: Option<Position>,
+    ) {
+        if !lane.is_suspect && lane.size.is_one_slot_without_needs() {
             return move_front(&mut self.fronts, lane, before, after);
         }
         let key = (lane.is_suspect, lane.size.clone());
@@ -326,11 +331,11 @@ impl ReadyLines {
         }
     }
 
-    pub(in crate::queue) fn wide_queues(&self) -> &OrdMap<QueueName, ()> {
+    pub(in crate::queue) fn queues_with_many_lines(&self) -> &OrdMap<QueueName, ()> {
         &self.wide_queues
     }
 
-    pub(in crate::queue) fn starts(&self) -> u64 {
+    pub(in crate::queue) fn total_start_count(&self) -> u64 {
         self.starts
     }
 
@@ -359,7 +364,7 @@ impl ReadyLines {
     ) {
         // A job behind the first one changes neither the line's position nor its turns.
         if queue.counts.waiting() > 1
-            && lane.size.is_plain()
+            && lane.size.is_one_slot_without_needs()
             && let Some(line) = self.lines.get_mut(lane)
             && line.front.is_some_and(|front| front.sequence < sequence)
             && !line.jobs.is_empty()
@@ -392,8 +397,15 @@ impl ReadyLines {
     }
 
     /// Records that the sizes of a group's jobs may have changed.
-    pub(in crate::queue) fn touch_group(&mut self, lane: &Lane, queue: &mut Queue, at: Position) {
-        self.change(lane, queue, IfMissing::Skip, |line| line.groups.touch(&at));
+    pub(in crate::queue) fn invalidate_group_skyline(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        at: Position,
+    ) {
+        self.change(lane, queue, IfMissing::Skip, |line| {
+            line.groups.invalidate_cached_skyline(&at)
+        });
     }
 
     pub(in crate::queue) fn remove_group(
@@ -432,33 +444,38 @@ impl ReadyLines {
         if queue.tagged_lines == 0 && !lane.has_tags_or_size() && !lane.is_suspect {
             return self.change(lane, queue, IfMissing::Skip, move_back);
         }
-        for lane in self.lanes_for(lane, queue, &reach()) {
+        for lane in self.lanes_sharing_turn(lane, queue, &reach()) {
             self.change(&lane, queue, IfMissing::Skip, move_back);
         }
     }
 
     /// Returns the lanes whose turn a start from `lane` on a worker with this reach uses up. To
     /// bound the work, a wide queue omits the lanes of other classes with several tags or a size.
-    fn lanes_for(&self, lane: &Lane, queue: &Queue, reach: &Reach) -> Vec<Lane> {
+    fn lanes_sharing_turn(&self, lane: &Lane, queue: &Queue, reach: &Reach) -> Vec<Lane> {
         let work = &lane.class.work;
         let first = |tags| {
-            Lane::first_in(lane.queue.clone(), lane.rank, Class { work: work.clone(), tags })
+            Lane::min_key_for_class(
+                lane.queue.clone(),
+                lane.rank,
+                Class { work: work.clone(), tags },
+            )
         };
         if queue.is_wide() {
             let single = reach.tags.as_slice().iter().map(|tag| Tags::new([tag.clone()]));
             let plain = single.chain([Tags::default(), lane.class.tags.clone()]).map(first);
-            let own = (!lane.size.is_plain()).then(|| {
+            let own = (!lane.size.is_one_slot_without_needs()).then(|| {
                 let names = lane.size.needs.iter().map(|(name, _)| name.to_owned()).collect_set();
                 self.lines_needing_only(&first(lane.class.tags.clone()), &names)
             });
             let own = own.into_iter().flatten().map(|(other, _)| other.clone());
             let all = plain.flat_map(Lane::with_and_without_suspects).chain(own);
             return all
-                .filter(|it| lane.can_use_turn_of(it, true) && reach.includes(lane, it))
+                .filter(|it| lane.can_use_turn_of(it, true) && reach.also_serves_lane(lane, it))
                 .collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
-        let lanes = lanes.filter(|other| other.rank == lane.rank && reach.includes(lane, other));
+        let lanes =
+            lanes.filter(|other| other.rank == lane.rank && reach.also_serves_lane(lane, other));
         lanes.filter(|other| lane.can_use_turn_of(other, false)).cloned().collect()
     }
 
@@ -489,7 +506,7 @@ impl ReadyLines {
             (Some(line), _) => line,
             (None, IfMissing::Skip) => return,
             (None, IfMissing::Create) => {
-                self.count_line(lane, queue, true);
+                self.update_line_count(lane, queue, true);
                 let turn = Turn::for_start(self.starts).for_newcomer();
                 self.lines.entry(lane.clone()).or_insert(Line::new(lane, turn))
             }
@@ -501,18 +518,18 @@ impl ReadyLines {
         self.sum.add(line.digest_hash());
         let after = line.front;
         if queue.is_open() && (!lane.has_tags_or_size() || !queue.is_wide()) {
-            self.move_line(lane, before, after);
+            self.update_line_front(lane, before, after);
         }
         if after.is_none() {
             self.lines.remove(lane);
-            self.count_line(lane, queue, false);
+            self.update_line_count(lane, queue, false);
         }
     }
 
     /// Updates a queue's line count. Call this before adding a line or after removing a line. If
     /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
     /// lines.
-    fn count_line(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
+    fn update_line_count(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
         if !lane.has_tags_or_size() {
             return;
         }
@@ -539,7 +556,7 @@ impl ReadyLines {
         }
         let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
-            classes.map(|class| Lane::first_in(name.clone(), rank, class))
+            classes.map(|class| Lane::min_key_for_class(name.clone(), rank, class))
         });
         let untagged = untagged.flat_map(Lane::with_and_without_suspects);
         let untagged = untagged.filter_map(|lane| {
@@ -557,7 +574,7 @@ impl ReadyLines {
     fn set_listed(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
         for (lane, front) in lines {
             let (before, after) = if is_listed { (None, front) } else { (front, None) };
-            self.move_line(&lane, before, after);
+            self.update_line_front(&lane, before, after);
         }
     }
 }
@@ -572,10 +589,10 @@ enum IfMissing {
 fn move_front(fronts: &mut Fronts, lane: &Lane, before: Option<Position>, after: Option<Position>) {
     if before == after {
         // The sizes of the line's jobs may have changed.
-        if let Some(position) = after.filter(|_| !lane.size.is_plain())
+        if let Some(position) = after.filter(|_| !lane.size.is_one_slot_without_needs())
             && let Some(lines) = fronts.get_mut(&lane.class)
         {
-            lines.touch(&position);
+            lines.invalidate_cached_skyline(&position);
         }
         return;
     }

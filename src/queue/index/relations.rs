@@ -24,7 +24,7 @@ impl InputUse {
         match job.status {
             _ if !job.has_inputs() => Self::Done,
             Status::Pending | Status::Running => Self::Unfinished,
-            Status::Failed if job.retained_for().is_none() => Self::Failed,
+            Status::Failed if job.retaining_reader_id().is_none() => Self::Failed,
             Status::Failed | Status::Completed | Status::Cancelled => Self::Done,
         }
     }
@@ -161,7 +161,11 @@ impl Relations {
     }
 
     /// Records a reader's use of the jobs that are retained for it, or `None` if there are none.
-    pub(in crate::queue) fn set_reader(&mut self, reader: JobId, usage: Option<InputUse>) {
+    pub(in crate::queue) fn set_reader_input_use(
+        &mut self,
+        reader: JobId,
+        usage: Option<InputUse>,
+    ) {
         insert_or_remove(
             &mut self.failed_readers,
             reader,

@@ -196,7 +196,11 @@ impl Allocations {
     }
 
     /// Chooses the resources for a job, unless the worker has too few.
-    pub(in crate::queue) fn choose(&self, worker: &WorkerId, needs: &Needs) -> Option<Resources> {
+    pub(in crate::queue) fn choose_resources_for(
+        &self,
+        worker: &WorkerId,
+        needs: &Needs,
+    ) -> Option<Resources> {
         let free = self.free(worker);
         let part = |(name, amount): (&str, u64)| {
             let part = match free.get(name).filter(|free| free.amount() >= amount)? {
@@ -272,7 +276,7 @@ impl Room {
     }
 
     /// Like [`Room::fits`], for a point with the same names as `names`.
-    pub(in crate::queue) fn fits_point(&self, names: &Size, point: &Point) -> bool {
+    pub(in crate::queue) fn has_room_for_point(&self, names: &Size, point: &Point) -> bool {
         point.slots() <= u64::from(self.slots)
             && point.needs(names).all(|(name, amount)| amount <= self.amount(name))
     }
@@ -328,7 +332,7 @@ impl Sizes {
     }
 
     pub(super) fn count(&mut self, job: &Job, is_added: bool) {
-        if job.status.is_final() || job.size().is_plain() {
+        if job.status.is_final() || job.size().is_one_slot_without_needs() {
             return;
         }
         let is_shared = job.constraints().line.is_shared;

@@ -41,7 +41,7 @@ impl RetainedSize {
     fn from_job(job: &Job) -> Self {
         Self {
             memory_bytes: job.weight() - job.stored_bytes(),
-            disk_output_bytes: job.stored_output_len() as u64,
+            disk_output_bytes: job.on_disk_output_len() as u64,
         }
     }
 
@@ -72,9 +72,9 @@ impl Results {
             self.retry_output_bytes +=
                 if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
-        if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
+        if let (Some(reader), Some(ending)) = (job.retaining_reader_id(), &job.ending) {
             let size = RetainedSize::from_job(job);
-            if let Some(array) = job.spare_of() {
+            if let Some(array) = job.array_id_if_spare() {
                 self.spares.insert(ending.order, job.id);
                 self.array_spares.insert((array, ending.order), job.id);
                 self.spare_size = self.spare_size.plus(size);
@@ -92,9 +92,9 @@ impl Results {
             self.retry_output_bytes -=
                 if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
-        if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
+        if let (Some(reader), Some(ending)) = (job.retaining_reader_id(), &job.ending) {
             let size = RetainedSize::from_job(job);
-            if let Some(array) = job.spare_of() {
+            if let Some(array) = job.array_id_if_spare() {
                 self.spares.remove(&ending.order);
                 self.array_spares.remove(&(array, ending.order));
                 self.spare_size = self.spare_size.minus(size);
@@ -122,7 +122,7 @@ impl Results {
     /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
-        job.retained_for().is_some()
+        job.retaining_reader_id().is_some()
             || self.retained_size.plus(RetainedSize::from_job(job)).fits(limits)
     }
 
@@ -132,7 +132,7 @@ impl Results {
     }
 
     /// Returns whether the budget would have room for `job` if no other job were retained.
-    pub(in crate::queue) fn can_retain_alone(job: &Job, limits: &Limits) -> bool {
+    pub(in crate::queue) fn fits_empty_budget(job: &Job, limits: &Limits) -> bool {
         RetainedSize::from_job(job).fits(limits)
     }
 
@@ -153,7 +153,7 @@ impl Results {
 
     /// Returns the oldest job that is retained for a reader.
     pub(in crate::queue) fn first_retained_for(&self, reader: JobId) -> Option<JobId> {
-        first_of(&self.retained, reader)
+        oldest_job_under(&self.retained, reader)
     }
 
     /// Iterates over the spares, oldest first.
@@ -162,7 +162,7 @@ impl Results {
     }
 
     pub(in crate::queue) fn first_spare_of(&self, array: JobId) -> Option<JobId> {
-        first_of(&self.array_spares, array)
+        oldest_job_under(&self.array_spares, array)
     }
 
     /// Returns whether a spare finished before `job`.
@@ -176,7 +176,7 @@ impl Results {
     }
 
     /// Returns a queue's counts without its retained jobs.
-    pub(in crate::queue) fn without_retained(
+    pub(in crate::queue) fn counts_excluding_retained(
         &self,
         queue: &QueueName,
         counts: QueueCounts,
@@ -192,7 +192,7 @@ impl Results {
 }
 
 /// Returns the oldest job that is listed under `key`.
-fn first_of(jobs: &Ordered<(JobId, u64), JobId>, key: JobId) -> Option<JobId> {
+fn oldest_job_under(jobs: &Ordered<(JobId, u64), JobId>, key: JobId) -> Option<JobId> {
     // Positions in finish order start at 1.
     let ((other, _), id) = jobs.above(&(key, 0)).next()?;
     (*other == key).then_some(*id)

@@ -77,7 +77,7 @@ impl<K, V> Link<K, V> {
 
     fn skyline<P: Points<K, V>>(&self, points: &P) -> &[Point] {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         if let Some(known) = self.0.skyline.get() {
             return known;
         }
@@ -215,7 +215,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     #[must_use]
     pub fn get_min(&self) -> Option<(&K, &V)> {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         let mut node = &*self.root;
         loop {
             match node {
@@ -270,7 +270,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     }
 
     /// Records that the points of an entry have changed.
-    pub(in crate::queue) fn touch(&mut self, key: &K) {
+    pub(in crate::queue) fn invalidate_cached_skyline(&mut self, key: &K) {
         self.get_mut(key);
     }
 
@@ -302,7 +302,7 @@ fn child_index<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -
 /// Returns a key's position, or its insertion point.
 fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<usize, usize> {
     #[cfg(test)]
-    crate::queue::step_counter::count();
+    crate::queue::step_counter::count_one_step();
     // A new key is usually the highest so far.
     if pairs.last().is_some_and(|(last, _)| last.borrow() < key) {
         return Err(pairs.len());
@@ -312,7 +312,7 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<u
 
 /// Inserts an element. If the list was full, returns the right part of the split. `is_last`
 /// means that the list is the tree's last node at its depth.
-fn put<T>(list: &mut Vec<T>, at: usize, element: T, is_last: bool) -> Option<Vec<T>> {
+fn insert_or_split<T>(list: &mut Vec<T>, at: usize, element: T, is_last: bool) -> Option<Vec<T>> {
     if list.len() < WIDTH {
         if list.len() == list.capacity() {
             // Slow growth saves memory in small maps, and in nodes that were copied.
@@ -379,9 +379,9 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                     let (_, there) = pairs.get_mut(at).expect("it was found there");
                     Inserted::Replaced(std::mem::replace(there, value))
                 }
-                Err(at) => {
-                    Inserted::from_split(put(pairs, at, (key, value), is_last).map(Self::Leaf))
-                }
+                Err(at) => Inserted::from_split(
+                    insert_or_split(pairs, at, (key, value), is_last).map(Self::Leaf),
+                ),
             },
             Self::Branch(children) => {
                 let at = child_index(children, &key);
@@ -389,7 +389,8 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                 let (_, child) = children.get_mut(at).expect("a branch has a child");
                 match Link::make_mut(child).insert(key, value, is_last_child) {
                     Inserted::Split(key, node) => {
-                        let right = put(children, at + 1, (key, Link::new(node)), is_last);
+                        let right =
+                            insert_or_split(children, at + 1, (key, Link::new(node)), is_last);
                         Inserted::from_split(right.map(Self::Branch))
                     }
                     done @ (Inserted::Replaced(_) | Inserted::Added) => done,
@@ -499,7 +500,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
 
     /// Skips the entries before the next one that has a wanted point. It enters a node only if the
     /// node's skyline has such a point.
-    pub(in crate::queue) fn seek(
+    pub(in crate::queue) fn skip_to_matching_point(
         &mut self,
         points: &impl Points<K, V>,
         wanted: &mut PointFilter<'_>,
@@ -507,7 +508,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
         loop {
             while let Some((key, value)) = self.leaf.as_slice().first() {
                 #[cfg(test)]
-                crate::queue::step_counter::count();
+                crate::queue::step_counter::count_one_step();
                 if points.any(key, value, wanted) {
                     return;
                 }
@@ -556,7 +557,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         loop {
             if let Some((key, value)) = self.leaf.next() {
                 return Some((key, value));
@@ -610,7 +611,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Down<'a, K, V> {
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         loop {
             if let Some((key, value)) = self.leaf.next_back() {
                 return Some((key, value));

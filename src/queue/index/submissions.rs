@@ -44,7 +44,7 @@ impl Submissions {
     }
 
     /// Returns the dependents and callbacks. Every workflow has at least one.
-    pub(in crate::queue) fn readers(&self) -> &Ordered<u64, JobId> {
+    pub(in crate::queue) fn dependents_and_callbacks(&self) -> &Ordered<u64, JobId> {
         &self.readers
     }
 }

@@ -51,7 +51,7 @@ pub(crate) enum Blame {
 /// The evidence from the jobs that a worker was running when it died.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crash {
-    /// The highest [`Job::suspicion`].
+    /// The highest [`Job::suspect_flag_and_deaths`].
     highest: (bool, usize),
     is_unclear: bool,
     /// Set if there were several jobs, and one of them had seen a worker die before.
@@ -74,11 +74,11 @@ impl Crash {
         };
         let mut possible_causes = 0_usize;
         for job in worker.running.values().filter_map(|id| machine.job(*id)) {
-            let has_started = crash.has_started(job);
+            let has_started = crash.counts_as_started(job);
             // A first attempt starts without a report.
             possible_causes += usize::from(has_started || job.attempt == 1);
             if has_started {
-                crash.highest = crash.highest.max(job.suspicion());
+                crash.highest = crash.highest.max(job.suspect_flag_and_deaths());
                 crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
             }
         }
@@ -89,7 +89,7 @@ impl Crash {
     }
 
     /// Returns whether a job counts as started. A worker's only job has nothing to wait behind.
-    fn has_started(self, job: &Job) -> bool {
+    fn counts_as_started(self, job: &Job) -> bool {
         let is_reported = job.extra.as_ref().is_some_and(|extra| {
             extra.progress.is_some() || extra.put_off >= PREFETCHED_ATTEMPTS_MAX
         });
@@ -97,11 +97,11 @@ impl Crash {
     }
 
     pub(crate) fn blame(self, job: &Job) -> Blame {
-        if !self.has_started(job) {
+        if !self.counts_as_started(job) {
             Blame::Prefetched
         } else if self.is_unclear {
             Blame::Unclear
-        } else if job.suspicion() < self.highest {
+        } else if job.suspect_flag_and_deaths() < self.highest {
             Blame::Spared
         } else if self.is_repeated
             && !job.is_suspect()
@@ -124,7 +124,7 @@ impl Job {
     /// Iterates over the attempts that were used up because their worker died. A released attempt
     /// does not count, because the job restarts with the same attempt number. Neither do timeouts,
     /// prefetched attempts, or attempts before a manual retry or a checkpoint.
-    pub(crate) fn deaths(&self) -> impl Iterator<Item = &Past> {
+    pub(crate) fn crashed_attempts(&self) -> impl Iterator<Item = &Past> {
         self.extra.iter().flat_map(|extra| {
             let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);
             let deaths = extra.past.iter().zip(next).filter(|(past, next)| {
@@ -144,29 +144,29 @@ impl Job {
         constraints.is_some_and(|it| it.line.is_suspect)
     }
 
-    fn suspicion(&self) -> (bool, usize) {
-        (self.is_suspect(), self.deaths().count())
+    fn suspect_flag_and_deaths(&self) -> (bool, usize) {
+        (self.is_suspect(), self.crashed_attempts().count())
     }
 
     /// Records a death that was [`Blame::Unclear`]. A suspect is excused only once, so that a job
     /// that does crash its workers fails in the end.
-    pub(in crate::queue) fn record_unclear_death(&mut self) {
-        self.with_constraints(|it| {
+    pub(in crate::queue) fn record_unattributed_crash(&mut self) {
+        self.modify_constraints(|it| {
             (it.had_unclear_death, it.line.is_suspect) = (it.line.is_suspect, true);
         });
     }
 
     /// Makes the previous attempt count neither against the retries nor towards the backoff.
-    pub(in crate::queue) fn record_prefetched_death(&mut self) {
+    pub(in crate::queue) fn excuse_unstarted_attempt(&mut self) {
         self.with_extra(|extra| extra.put_off = extra.put_off.saturating_add(1).min(RETRIES_MAX));
-        self.with_constraints(|it| it.timed_retries = it.timed_retries.saturating_add(1));
+        self.modify_constraints(|it| it.timed_retries = it.timed_retries.saturating_add(1));
     }
 
     /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job
     /// finishes.
     pub(in crate::queue) fn update_suspicion(&mut self) {
-        if self.deaths().count() >= DEATHS_MIN {
-            self.with_constraints(|it| it.line.is_suspect = true);
+        if self.crashed_attempts().count() >= DEATHS_MIN {
+            self.modify_constraints(|it| it.line.is_suspect = true);
         }
     }
 }

@@ -44,7 +44,7 @@ pub(in crate::queue) fn offered_classes<'a, T>(
 
 fn examine_class(registry: &Registry, class: &Class) -> Step {
     #[cfg(test)]
-    crate::queue::step_counter::count();
+    crate::queue::step_counter::count_one_step();
     let (offers, free_tags) = (registry.offers(), registry.free_tags());
     if offers.contains_key(&class.work) {
         let tags = class.tags.as_slice();
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn unserved_classes_are_skipped_in_bulk() {
+    fn class_scan_skips_ranges_that_no_worker_serves() {
         let mut registry = Registry::default();
         put(&mut registry, "a", Serves::Commands, &["gpu", "host=m"]);
         let queue = QueueName::new("mail").unwrap();

@@ -227,7 +227,8 @@ pub struct Place {
     pub worker: WorkerId,
 }
 
-/// A worker's free room, once the scheduler has computed it. See [`Registry::invalidate_room`].
+/// A worker's free room, once the scheduler has computed it. See
+/// [`Registry::invalidate_cached_room`].
 pub(in crate::queue) type CachedRoom = Memo<OnceLock<Point>>;
 
 /// All known workers.
@@ -308,7 +309,7 @@ impl Registry {
         &self.free
     }
 
-    pub(in crate::queue) fn free_queues(&self) -> &OrdMap<QueueName, u64> {
+    pub(in crate::queue) fn queues_named_by_free_workers(&self) -> &OrdMap<QueueName, u64> {
         &self.free_queues
     }
 
@@ -347,7 +348,7 @@ impl Registry {
         self.accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
     }
 
-    pub(in crate::queue) fn lane_scope(&self, worker: &Worker) -> Reach {
+    pub(in crate::queue) fn reach_of_worker(&self, worker: &Worker) -> Reach {
         let is_dedicated = self.selection(&worker.id).is_some_and(|it| it.dedicated);
         Reach { tags: worker.tags.clone(), is_dedicated }
     }
@@ -358,7 +359,7 @@ impl Registry {
             return;
         }
         let free = self.workers.get(id).filter(|worker| worker.is_free()).cloned();
-        free.iter().for_each(|worker| self.withdraw_offer(worker));
+        free.iter().for_each(|worker| self.uncount_free_worker(worker));
         if let Some(former) = self.selections.remove(id) {
             self.sum.take(selection_hash(id, &former));
             self.bytes -= SELECTION_BYTES + former.memory_bytes() as u64;
@@ -368,11 +369,11 @@ impl Registry {
             self.bytes += SELECTION_BYTES + selection.memory_bytes() as u64;
             self.selections.insert(id.clone(), Arc::new(selection));
         }
-        free.iter().for_each(|worker| self.add_offer(worker));
+        free.iter().for_each(|worker| self.count_free_worker(worker));
     }
 
     /// Drops a worker's cached room. Call this when the room grows, unless a job is released.
-    pub(in crate::queue) fn invalidate_room(&mut self, id: &WorkerId) {
+    pub(in crate::queue) fn invalidate_cached_room(&mut self, id: &WorkerId) {
         if let Some(worker) = self.workers.get(id).filter(|worker| worker.is_free()) {
             self.free.insert(worker.place(), Memo::default());
         }
@@ -413,7 +414,7 @@ impl Registry {
         }
         if worker.is_free() {
             self.free.insert(worker.place(), Memo::default());
-            self.add_offer(&worker);
+            self.count_free_worker(&worker);
         }
         self.workers.insert(worker.id.clone(), Arc::new(worker));
     }
@@ -433,7 +434,7 @@ impl Registry {
         }
         if worker.is_free() {
             self.free.remove(&worker.place());
-            self.withdraw_offer(&worker);
+            self.uncount_free_worker(&worker);
         }
     }
 
@@ -488,18 +489,18 @@ impl Registry {
             (Some(before), false) => {
                 free.remove(&before);
                 let worker = Arc::clone(slot);
-                self.withdraw_offer(&worker);
+                self.uncount_free_worker(&worker);
             }
             (None, true) => {
                 free.insert(worker.place(), Memo::default());
                 let worker = Arc::clone(slot);
-                self.add_offer(&worker);
+                self.count_free_worker(&worker);
             }
             (None, false) => {}
         }
     }
 
-    fn add_offer(&mut self, worker: &Worker) {
+    fn count_free_worker(&mut self, worker: &Worker) {
         for work in worker.works() {
             *self.offers.entry(work).or_default() += 1;
         }
@@ -514,7 +515,7 @@ impl Registry {
         }
     }
 
-    fn withdraw_offer(&mut self, worker: &Worker) {
+    fn uncount_free_worker(&mut self, worker: &Worker) {
         for work in worker.works() {
             decrement_count(&mut self.offers, &work);
         }

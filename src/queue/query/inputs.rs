@@ -27,7 +27,7 @@ impl Machine {
         let mut bytes = 0;
         for (position, other) in prerequisites.chain(members) {
             let in_memory = usize::try_from(other.told_bytes()).unwrap_or(INPUTS_BYTES_MAX);
-            bytes += input_bytes_max(in_memory + other.stored_output_len());
+            bytes += input_bytes_max(in_memory + other.on_disk_output_len());
             if page.inputs.len() >= limit || bytes > INPUTS_BYTES_MAX && !page.inputs.is_empty() {
                 page.next = Some(position);
                 break;
@@ -89,7 +89,7 @@ fn input_of(job: &Job) -> Option<Input> {
             is_array,
         });
     }
-    let view = job.with_output(job.view_here(false))?;
+    let view = job.add_output_to_view(job.view_here(false))?;
     let (result, cut) = (view.stdout(), view.is_stdout_cut());
     let error = view.error.filter(|_| status != Status::Completed);
     Some(Input { id, status, exit_code: view.exit_code, error, result, cut, is_array })

@@ -189,7 +189,8 @@ impl Machine {
     /// Outside a batch, a generated id keeps the position that its time gives it.
     pub(crate) fn cursor_error(&self, filter: &Filter) -> Option<String> {
         let after = filter.after.filter(|_| filter.is_by_sequence())?;
-        let is_generated = after < JobId::new(Millis(self.wall().0.saturating_add(ID_SKEW_MS)), 0);
+        let is_generated =
+            after < JobId::new(Millis(self.applied_wall_time().0.saturating_add(ID_SKEW_MS)), 0);
         if self.sequence_at(after).is_some() || (is_generated && filter.batch.is_none()) {
             return None;
         }
@@ -211,7 +212,7 @@ impl Machine {
         let cursor = filter.after.as_ref();
         if let Some(cron) = &filter.cron {
             self.page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest))
-        } else if let Some(ids) = self.collect_ids(filter) {
+        } else if let Some(ids) = self.candidate_ids_if_few(filter) {
             let rest = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
             self.page_of(
                 filter,
@@ -240,7 +241,7 @@ impl Machine {
             let key = (cron.clone(), start);
             let rest = filter.iter_past_cursor(self.submissions.cron_jobs(), Some(&key));
             self.page_of(&others, rest.take_while(|((name, _), _)| name == cron).map(|(_, id)| *id))
-        } else if let Some(ids) = self.collect_ids(filter) {
+        } else if let Some(ids) = self.candidate_ids_if_few(filter) {
             let jobs = ids.iter().filter_map(|id| self.jobs.get(id));
             let rest = jobs.filter(|job| {
                 if filter.newest { job.sequence < start } else { job.sequence > start }
@@ -274,7 +275,7 @@ impl Machine {
     }
 
     /// Returns the unsorted candidates for a filter, if they are few enough to collect.
-    fn collect_ids(&self, filter: &Filter) -> Option<Vec<JobId>> {
+    fn candidate_ids_if_few(&self, filter: &Filter) -> Option<Vec<JobId>> {
         match (filter.status, &filter.worker) {
             (Some(Status::Running), Some(worker)) => {
                 let worker = self.registry.get(worker).into_iter();

@@ -46,14 +46,18 @@ impl Machine {
             id,
             queue: job.queue.clone(),
             status: job.status,
-            now_ms: self.wall(),
+            now_ms: self.applied_wall_time(),
             index: self.applied,
             reasons,
         })
     }
 
     /// Captures the state of the candidates for an assignment.
-    pub(in crate::queue) fn assignment_state(&self, worker: &Worker, class: &Class) -> Chosen {
+    pub(in crate::queue) fn capacity_at_assignment(
+        &self,
+        worker: &Worker,
+        class: &Class,
+    ) -> Chosen {
         let free = self.registry.offers().get(&class.work).copied().unwrap_or_default();
         Chosen {
             running: self.occupied_slots(worker),
@@ -84,7 +88,7 @@ impl Machine {
             group_limit: group_limit.is_some(),
         };
         let found = [
-            self.needs_restart(job).then(|| stale_inputs_reason(job.id)),
+            self.has_stale_checkpoints(job).then(|| stale_inputs_reason(job.id)),
             self.deadlock_reason(job),
             delay_reason(job, self.calendar.held_until(job)),
             self.prerequisite_reason(job),
@@ -93,7 +97,7 @@ impl Machine {
                 .blocker_of(job)
                 .or_else(|| self.stopping_member(job))
                 .map(|it| stopping_reason(self, it)),
-            self.key_user(job).map(key_in_use_reason),
+            self.started_job_with_same_key(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,
             self.group_hold_reason(job),
@@ -108,9 +112,9 @@ impl Machine {
             rate.map(|(until_ms, rate)| JobReason::Rate { until_ms, rate }),
             full,
             reservation,
-            self.waiting_holders_reason(job, shortage),
+            self.slots_held_by_waiters_reason(job, shortage),
             self.jobs_ahead_reason(job, shortage),
-            self.turn_reason(job, shortage),
+            self.round_robin_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
         if !reasons.iter().any(|it| it.holds() || matches!(it, JobReason::Behind { .. })) {
@@ -155,8 +159,9 @@ impl Machine {
         let (live, closed): (Vec<_>, Vec<_>) = all.partition(|it| it.intake.is_open());
         let serving: Vec<&Worker> =
             live.into_iter().map(|worker| &**worker).filter(|it| it.takes(&work)).collect();
-        let suits =
-            |worker: &Worker| self.accepts_job(worker, job) && self.is_large_enough(worker, &size);
+        let suits = |worker: &Worker| {
+            self.accepts_job(worker, job) && self.fits_on_idle_worker(worker, &size)
+        };
         let fitting = serving.iter().filter(|it| suits(it)).count();
         let closed = closed.iter().filter(|it| suits(it)).count() as u64;
         if fitting == 0 && closed > 0 {

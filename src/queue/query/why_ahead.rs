@@ -32,7 +32,8 @@ impl Machine {
         };
         let (higher, has_all_higher) = self.count_higher_priority(job, shortage);
         // Earlier jobs of other sizes are also ahead, but are not counted.
-        let lines = self.indexes.lines().range(Lane::first_at(job.queue.clone(), own.rank)..);
+        let lines =
+            self.indexes.lines().range(Lane::min_key_for_rank(job.queue.clone(), own.rank)..);
         let mut peers = lines.take_while(|(it, _)| it.queue == own.queue && it.rank == own.rank);
         let has_other_sizes = !self.indexes.sizes().is_empty()
             && peers.any(|(lane, line)| {
@@ -79,7 +80,7 @@ impl Machine {
 
     /// Returns the lane of a group's first job, if that job is ready.
     fn first_lane(&self, group: &Group) -> Option<Lane> {
-        let first = self.jobs.get(group.lines().order().get_min()?.1)?;
+        let first = self.jobs.get(group.lines().jobs_in_order().get_min()?.1)?;
         first.is_ready().then(|| first.lane())
     }
 }

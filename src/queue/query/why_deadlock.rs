@@ -107,7 +107,8 @@ impl Machine {
         let after = job.options().after.as_slice().iter().enumerate();
         let after = after.filter(|(bit, _)| job.waits() >> bit & 1 == 1);
         let group = self.group_of(job).filter(|_| self.indexes.group_rules(&job.queue).ordered);
-        let front = group.into_iter().flat_map(|it| it.lines().order().iter().take(FRONT_JOBS_MAX));
+        let front =
+            group.into_iter().flat_map(|it| it.lines().jobs_in_order().iter().take(FRONT_JOBS_MAX));
         let earlier = front.take_while(|(sequence, _)| **sequence < job.sequence);
         let batch = job.members().filter(|members| !members.released).into_iter();
         let members = batch.flat_map(|_| self.relations.members_after(job.id, job.sequence));

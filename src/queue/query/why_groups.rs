@@ -17,7 +17,7 @@ const EXAMINED_MAX: usize = 4096;
 impl Machine {
     pub(super) fn group_hold_reason(&self, job: &Job) -> Option<JobReason> {
         let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
-        let target = self.job_to_end_hold(job);
+        let target = self.suggested_run_now_job(job);
         let advice = match target {
             Some(it) if it.held_ms().is_none() => {
                 format!("To end the hold: raftq run-now {}", it.id)
@@ -35,11 +35,11 @@ impl Machine {
 
     /// Finds a job of the group for `run-now`, which also skips that job's own delay. Prefers a job
     /// without a delay, then one that waits for a retry. Never returns a job before its start time.
-    pub(crate) fn job_to_end_hold<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+    pub(crate) fn suggested_run_now_job<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
         let lines = self.group_of(job)?.lines();
         let candidates = || {
             let ready = lines.iter().filter_map(|line| line.jobs.get_min());
-            let others = ready.chain(lines.order().iter()).take(EXAMINED_MAX);
+            let others = ready.chain(lines.jobs_in_order().iter()).take(EXAMINED_MAX);
             std::iter::once(job).chain(others.filter_map(|(_, id)| Some(&**self.jobs.get(id)?)))
         };
         let is_due = |it: &&Job| self.earliest_start(it).is_none_or(|at| at <= self.now);
@@ -48,7 +48,7 @@ impl Machine {
 
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
     pub(super) fn group_order_reason(&self, job: &Job) -> Option<JobReason> {
-        let order = self.group_of(job)?.lines().order();
+        let order = self.group_of(job)?.lines().jobs_in_order();
         if !self.indexes.group_rules(&job.queue).ordered {
             return None;
         }

@@ -56,7 +56,8 @@ impl Machine {
         let wanted = own.unwrap_or_else(|| self.default_lease());
         let age_ms = self.now.since(self.started_at(run));
         // If `auto` is only the default, a short job has lost nothing.
-        let wants_more = own == Some(Lease::Auto) || self.longer_lease_ms(job, age_ms).is_some();
+        let wants_more =
+            own == Some(Lease::Auto) || self.lease_ms_if_extension_due(job, age_ms).is_some();
         wants_more.then(|| {
             let text = format!(
                 "Its lease is {} instead of {wanted}, because worker {} is too old to support \

@@ -26,7 +26,8 @@ impl Machine {
         if self.indexes.sizes().is_empty() {
             return None;
         }
-        let sized = self.indexes.lines().iter().filter(|(lane, _)| !lane.size.is_plain());
+        let sized =
+            self.indexes.lines().iter().filter(|(lane, _)| !lane.size.is_one_slot_without_needs());
         let fronts = sized.take(UNSCHEDULABLE_LINES_MAX).flat_map(|(_, line)| {
             let grouped =
                 line.groups().values().map(|front| &front.job).take(UNSCHEDULABLE_JOBS_MAX);
@@ -51,7 +52,7 @@ impl Machine {
         class: &Class,
         size: &Size,
     ) -> Option<String> {
-        if size.is_plain() && self.registry.selections().next().is_none() {
+        if size.is_one_slot_without_needs() && self.registry.selections().next().is_none() {
             return None;
         }
         let all = self.registry.iter().map(|worker| &**worker);
@@ -60,7 +61,7 @@ impl Machine {
         for worker in all.filter(|it| it.state == WorkerState::Live && it.takes(class)) {
             match (
                 self.registry.accepts(worker, Some(queue), class, size),
-                self.is_large_enough(worker, size),
+                self.fits_on_idle_worker(worker, size),
             ) {
                 (true, true) => return None,
                 (true, false) => serving.push(worker),
@@ -69,9 +70,9 @@ impl Machine {
             }
         }
         if let Some(worker) = selective.first() {
-            return Some(self.explain_selection(queue, worker, selective.len() - 1));
+            return Some(self.explain_queue_restriction(queue, worker, selective.len() - 1));
         }
-        if size.is_plain() {
+        if size.is_one_slot_without_needs() {
             return None;
         }
         let rooms: Vec<Room> = serving.iter().map(|it| self.capacity(it)).collect();
@@ -80,7 +81,7 @@ impl Machine {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
                 0 => Some(format!(
                     "none declares the resource `{name}`{}",
-                    self.format_declared(&serving)
+                    self.format_worker_resources(&serving)
                 )),
                 most if most < needed => {
                     Some(format!("the largest has {name}={}", format_amount(name, most)))
@@ -103,8 +104,13 @@ impl Machine {
 
     /// Says why a worker that could run a job of `queue` does not. The caller's token may be
     /// limited to that queue, so the worker's queues are not named.
-    fn explain_selection(&self, queue: &QueueName, worker: &Worker, others: usize) -> String {
-        let queues = self.selection_of(&worker.id).queues;
+    fn explain_queue_restriction(
+        &self,
+        queue: &QueueName,
+        worker: &Worker,
+        others: usize,
+    ) -> String {
+        let queues = self.worker_job_selection(&worker.id).queues;
         let why = match queues.is_empty() || queues.contains(queue) {
             true => "runs only jobs that ask for its tags or resources (--dedicated)".into(),
             false => format!("does not serve queue '{queue}' (--queue)"),
@@ -119,19 +125,19 @@ impl Machine {
     /// Returns a reason if the workers that could run a job are kept for other jobs.
     pub(super) fn not_selected_reason(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
         let size = job.size();
-        let mut able = workers.iter().filter(|it| self.is_large_enough(it, &size)).peekable();
+        let mut able = workers.iter().filter(|it| self.fits_on_idle_worker(it, &size)).peekable();
         let first = *able.peek()?;
         if able.clone().any(|it| self.accepts_job(it, job)) {
             return None;
         }
         let workers = able.count();
-        let why = self.explain_selection(&job.queue, first, workers - 1);
+        let why = self.explain_queue_restriction(&job.queue, first, workers - 1);
         let text = format!("It waits for another worker, because {why}.");
         Some(JobReason::NotSelected { text, workers: workers as u64 })
     }
 
     /// Lists the resources of some workers, which reveals a misspelled name.
-    fn format_declared(&self, workers: &[&Worker]) -> String {
+    fn format_worker_resources(&self, workers: &[&Worker]) -> String {
         let offers = workers.iter().filter_map(|it| self.allocations.offer_of(&it.id));
         let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
@@ -157,7 +163,7 @@ impl Machine {
         let size = job.size();
         let rooms = workers.iter().map(|worker| (self.free_capacity(worker), &worker.id));
         let (room, worker) = rooms.min_by_key(|(room, _)| room.shortfall(&size))?;
-        if size.is_plain() || room.fits(&size) {
+        if size.is_one_slot_without_needs() || room.fits(&size) {
             return None;
         }
         let slots = (room.slots < size.slots()).then(|| format!("slots: {}", room.slots));

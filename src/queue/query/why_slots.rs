@@ -72,7 +72,7 @@ impl Machine {
     ///
     /// The caller's token may be limited to this job's queue. A job of another queue is therefore
     /// named only if it waits for this job.
-    pub(super) fn waiting_holders_reason(
+    pub(super) fn slots_held_by_waiters_reason(
         &self,
         job: &Job,
         shortage: Shortage,
@@ -112,7 +112,7 @@ impl Machine {
     }
 
     /// Counts the other groups and queues whose turn comes before this job's.
-    pub(super) fn turn_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
+    pub(super) fn round_robin_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
         if self.level < Level::GROUPS || !is_contended || job.is_held() {
             return None;

@@ -19,7 +19,7 @@ impl Machine {
             it.state == WorkerState::Live
                 && it.intake.is_open()
                 && self.accepts_job(it, job)
-                && self.is_large_enough(it, &size)
+                && self.fits_on_idle_worker(it, &size)
                 && !self.is_worker_draining(&it.id)
         });
         let (taken, others): (Vec<_>, Vec<_>) =

@@ -68,7 +68,7 @@ impl Machine {
         limit: usize,
     ) -> (Vec<WorkflowGraph<'_>>, Option<u64>) {
         let (mut graphs, mut seen, mut examined) = (Vec::new(), BTreeSet::<u64>::new(), 0);
-        for (sequence, id) in self.submissions.readers().below(before.as_ref()) {
+        for (sequence, id) in self.submissions.dependents_and_callbacks().below(before.as_ref()) {
             if seen.contains(sequence) {
                 continue;
             }
@@ -338,7 +338,7 @@ impl WorkflowGraph<'_> {
 
 impl Stage<'_> {
     /// Returns whether the stage has only arrays, which an earlier stage shows by their elements.
-    pub(crate) fn repeats_elements(&self) -> bool {
+    pub(crate) fn has_only_redundant_arrays(&self) -> bool {
         !self.after.is_empty() && self.jobs.iter().all(|job| job.is_array())
     }
 
@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cycle_ends_the_search_for_depths() {
+    fn depth_calculation_terminates_on_a_cycle() {
         assert_eq!(depths(&[vec![1], vec![2], vec![1]]), [0, 1, 0]);
     }
 }

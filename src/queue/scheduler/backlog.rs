@@ -23,7 +23,7 @@ pub(super) struct Backlog<'a> {
     lines: Vec<OpenLine<'a>>,
     /// For each line, whether it may lose its worker. Empty unless there are several lines.
     may_lose_worker: Vec<bool>,
-    /// See [`Backlog::may_run_out`]. It is computed when first needed.
+    /// See [`Backlog::may_exhaust_quota`]. It is computed when first needed.
     may_run_out: Option<bool>,
     /// The jobs that have reserved workers in this round.
     reserving: Vec<(JobId, KeptTurn)>,
@@ -76,14 +76,14 @@ impl<'a> Backlog<'a> {
         }
         self.may_lose_worker = self.lines.iter().map(|it| it.may_lose_worker(workers)).collect();
         if self.may_run_out.is_none() {
-            self.may_run_out = Some(self.may_run_out(quota));
+            self.may_run_out = Some(self.may_exhaust_quota(quota));
         }
         let (at, is_grouped) = self.next_line()?;
-        self.first_turn_for(at, is_grouped, OpenLine::key)
+        self.earliest_usable_turn(at, is_grouped, OpenLine::key)
     }
 
     /// Returns whether the queue's limit or rate may stop it while its workers have free slots.
-    fn may_run_out(&self, quota: &Quota<'a>) -> bool {
+    fn may_exhaust_quota(&self, quota: &Quota<'a>) -> bool {
         let Some(room) = quota.starts_left() else { return false };
         let registry = &self.machine.registry;
         let serves_a_line = |place: &&Place| {
@@ -107,7 +107,7 @@ impl<'a> Backlog<'a> {
     ///   its limit first or its worker is reserved first.
     /// - A kept turn belongs to its job alone.
     /// - See also [`Lane::can_use_turn_of`].
-    fn first_turn_for(
+    fn earliest_usable_turn(
         &self,
         at: usize,
         is_grouped: bool,
@@ -121,12 +121,12 @@ impl<'a> Backlog<'a> {
         let is_wide = self.machine.indexes.wide().contains_key(&own.queue);
         let matters = may_run_out || is_wide || self.may_lose_worker.contains(&true);
         let target = next.target(is_grouped).filter(|_| matters);
-        let reach = target.map(|target| self.machine.registry.lane_scope(target.worker));
+        let reach = target.map(|target| self.machine.registry.reach_of_worker(target.worker));
         let lends_turn = |(line, may_lose_worker): &(&OpenLine<'a>, &bool)| {
             let lane = line.source.lane;
             let is_used_up = match &reach {
                 None => true,
-                Some(reach) if reach.includes(own, lane) => {
+                Some(reach) if reach.also_serves_lane(own, lane) => {
                     !is_wide || lane.class.tags.as_slice().len() <= 1 || lane.class == own.class
                 }
                 Some(_) => !may_run_out && !**may_lose_worker,
@@ -149,7 +149,7 @@ impl<'a> Backlog<'a> {
         let line = self.lines.get_mut(at)?;
         let Source { lane, pool, .. } = line.source;
         let (target, (job, group)) = (line.target(is_grouped)?, line.next_job(is_grouped)?);
-        let is_plain = lane.size.is_plain();
+        let is_plain = lane.size.is_one_slot_without_needs();
         let size = if is_plain { Size::PLAIN } else { self.machine.job(job)?.size() };
         let turns = (!is_plain).then(|| line.turns(is_grouped));
         if target.is_reserving {
@@ -161,7 +161,7 @@ impl<'a> Backlog<'a> {
             self.reserving.push((job, turns?));
             return Some(Choice::Reserve);
         }
-        let worker = workers.best_after_return(pool, job, &size).unwrap_or(target.worker);
+        let worker = workers.best_alternative_worker(pool, job, &size).unwrap_or(target.worker);
         let number = workers.allocate(pool, worker, &size)?;
         quota.count_start(group);
         let overtaken = line.start(is_grouped, number, workers);
@@ -176,7 +176,7 @@ impl<'a> Backlog<'a> {
             // The worker's other tags matter only if there are other lines.
             let reach = match is_alone {
                 true => Reach { tags: lane.class.tags.clone(), is_dedicated: false },
-                false => self.machine.registry.lane_scope(worker),
+                false => self.machine.registry.reach_of_worker(worker),
             };
             self.take_turn(&Start { lane: lane.clone(), reach, is_grouped }, number);
         }
@@ -190,7 +190,7 @@ impl<'a> Backlog<'a> {
         let lines = || self.lines.iter().enumerate();
         let oldest = lines().filter_map(|(at, line)| Some((line.first_ungrouped()?.1, at))).min();
         let ungrouped = oldest.and_then(|(sequence, at)| {
-            let (turn, _) = self.first_turn_for(at, false, OpenLine::first_ungrouped)?;
+            let (turn, _) = self.earliest_usable_turn(at, false, OpenLine::first_ungrouped)?;
             Some(((turn, sequence), at, false))
         });
         let grouped = lines().filter_map(|(at, line)| Some((line.first_group()?, at, true)));
@@ -204,9 +204,9 @@ impl<'a> Backlog<'a> {
             let lane = line.source.lane;
             if lane.rank == start.lane.rank
                 && start.lane.can_use_turn_of(lane, is_wide)
-                && start.reach.includes(&start.lane, lane)
+                && start.reach.also_serves_lane(&start.lane, lane)
             {
-                line.move_back(start.is_grouped, number);
+                line.move_to_back_of_rotation(start.is_grouped, number);
             }
         }
     }

@@ -33,15 +33,15 @@ impl<'a> Demand<'a> {
     }
 
     pub(super) fn in_queue(self, machine: &Machine, queue: &'a QueueName) -> Self {
-        let is_named =
-            self.class.work == Work::Commands && machine.registry.free_queues().contains_key(queue);
+        let is_named = self.class.work == Work::Commands
+            && machine.registry.queues_named_by_free_workers().contains_key(queue);
         Self { queue: is_named.then_some(queue), ..self }
     }
 
     /// Returns whether a worker accepts such jobs, and is large enough for the smallest.
     pub(super) fn is_met_by(self, machine: &Machine, worker: &Worker) -> bool {
         machine.registry.accepts(worker, self.queue, self.class, self.size)
-            && machine.is_large_enough(worker, self.size)
+            && machine.fits_on_idle_worker(worker, self.size)
     }
 
     /// Returns the live workers that have one of the tags, if they are few.
@@ -102,11 +102,11 @@ impl Candidate<'_> {
 
     /// Returns whether a job with this demand and size can start here.
     pub(super) fn fits(&self, demand: Demand<'_>, point: &Point) -> bool {
-        self.admits(demand) && self.room.fits_point(demand.size, point)
+        self.admits(demand) && self.room.has_room_for_point(demand.size, point)
     }
 
     /// Takes the room for the proposal with this number.
-    pub(super) fn start(&mut self, demand: Demand<'_>, size: &Size, number: u64) {
+    pub(super) fn allocate_room(&mut self, demand: Demand<'_>, size: &Size, number: u64) {
         self.has_suspect |= demand.is_suspect;
         self.room.subtract(size);
         self.rank.load.running += size.slots();
@@ -146,17 +146,17 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns `None` if the worker cannot be assigned a job in this round.
-    pub(super) fn examine(&mut self, worker: &'a Worker) -> Option<&Candidate<'a>> {
+    pub(super) fn get_or_build_candidate(&mut self, worker: &'a Worker) -> Option<&Candidate<'a>> {
         #[cfg(test)]
-        crate::queue::step_counter::count();
+        crate::queue::step_counter::count_one_step();
         if !self.examined.contains_key(&worker.id) {
-            let candidate = self.candidate(worker)?;
+            let candidate = self.build_candidate(worker)?;
             self.examined.insert(&worker.id, candidate);
         }
         self.examined.get(&worker.id)
     }
 
-    fn candidate(&self, worker: &'a Worker) -> Option<Candidate<'a>> {
+    fn build_candidate(&self, worker: &'a Worker) -> Option<Candidate<'a>> {
         if !worker.is_free() || !self.is_alive(worker) {
             return None;
         }

@@ -42,7 +42,10 @@ impl Machine {
     }
 
     fn has_sized_lines(&self) -> bool {
-        self.indexes.lines().get_min().is_some_and(|(lane, _)| !lane.size.is_plain())
+        self.indexes
+            .lines()
+            .get_min()
+            .is_some_and(|(lane, _)| !lane.size.is_one_slot_without_needs())
     }
 }
 
@@ -84,7 +87,7 @@ impl<'a> LastSlots<'a> {
             let is_urgent =
                 *position < own && (position.rank, position.sequence) < (own.rank, own.sequence);
             let group = Some(&front.group);
-            (is_first && is_urgent && self.reserves(other, group, front.job, lane))
+            (is_first && is_urgent && self.withholds_last_slot(other, group, front.job, lane))
                 .then_some(front.job)
         })
     }
@@ -99,19 +102,21 @@ impl<'a> LastSlots<'a> {
         lines.take_while(|(other, _)| other.rank < lane.rank).find_map(|(other, line)| {
             let ungrouped = line.jobs().get_min().map(|(_, job)| *job);
             let job = ungrouped.or_else(|| line.groups().get_min().map(|(_, front)| front.job))?;
-            self.reserves(other, None, job, lane).then_some(job)
+            self.withholds_last_slot(other, None, job, lane).then_some(job)
         })
     }
 
     /// Returns whether `job`, the first of its lane, keeps the last slot from the jobs of `rival`.
-    fn reserves(
+    fn withholds_last_slot(
         &mut self,
         lane: &'a Lane,
         group: Option<&'a GroupName>,
         job: JobId,
         rival: &Lane,
     ) -> bool {
-        let job = Some(job).filter(|_| !lane.size.is_plain()).and_then(|id| self.machine.job(id));
+        let job = Some(job)
+            .filter(|_| !lane.size.is_one_slot_without_needs())
+            .and_then(|id| self.machine.job(id));
         let size = job.map_or(Size::PLAIN, |job| job.size());
         if !needs_other_workers(lane, &size, rival) {
             return false;
@@ -129,7 +134,9 @@ impl<'a> LastSlots<'a> {
         let shares_limit =
             |job: &Job| job.queue == lane.queue && (group.is_none() || job.group() == group);
         !workers.iter().flat_map(|it| self.jobs_of(it)).take(EXAMINED_MAX).any(shares_limit)
-            && workers.iter().any(|it| !self.is_stuck(it) && !self.has_higher_priority(it, lane))
+            && workers
+                .iter()
+                .any(|it| !self.is_full_of_waiting_jobs(it) && !self.has_more_urgent_work(it, lane))
     }
 
     /// Returns the workers that would take a job of `lane` if they had a free slot.
@@ -143,7 +150,7 @@ impl<'a> LastSlots<'a> {
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
                 && registry.accepts_lane(worker, lane)
-                && self.machine.is_large_enough(worker, size)
+                && self.machine.fits_on_idle_worker(worker, size)
                 && (!lane.is_suspect || self.machine.indexes.suspects().on_worker(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
@@ -156,7 +163,7 @@ impl<'a> LastSlots<'a> {
     }
 
     /// Returns whether a worker is full of jobs that may be waiting for the reserved slot.
-    fn is_stuck(&self, worker: &Worker) -> bool {
+    fn is_full_of_waiting_jobs(&self, worker: &Worker) -> bool {
         let waits = |job: &Job| {
             let ran_ms = job
                 .run
@@ -169,7 +176,7 @@ impl<'a> LastSlots<'a> {
     }
 
     /// Returns whether a worker's next slot goes to a higher priority than that of `lane`.
-    fn has_higher_priority(&self, worker: &Worker, lane: &Lane) -> bool {
+    fn has_more_urgent_work(&self, worker: &Worker, lane: &Lane) -> bool {
         self.machine.indexes.fronts().iter().take(EXAMINED_MAX).any(|(class, lines)| {
             lines.get_min().is_some_and(|(first, queue)| {
                 first.rank < lane.rank

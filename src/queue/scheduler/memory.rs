@@ -55,7 +55,7 @@ impl Memory {
         }
     }
 
-    pub(super) fn reserved_by(&self, job: JobId) -> Option<&[WorkerId]> {
+    pub(super) fn workers_reserved_by(&self, job: JobId) -> Option<&[WorkerId]> {
         self.reserved.get(&job).map(|(_, workers)| workers.as_slice())
     }
 

@@ -109,11 +109,11 @@ pub fn schedule(
     proposed: &Proposed,
     max: usize,
 ) -> Vec<Pair> {
-    schedule_with(machine, alive, proposed, &mut Memory::default(), max)
+    schedule_with_memory(machine, alive, proposed, &mut Memory::default(), max)
 }
 
 /// Like [`schedule`], for a leader that remembers its earlier rounds.
-pub(crate) fn schedule_with(
+pub(crate) fn schedule_with_memory(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,
@@ -165,7 +165,7 @@ pub fn place(
     proposed: &Proposed,
     jobs: &[NewJob],
 ) -> Option<Vec<Pair>> {
-    place_with(machine, alive, proposed, &mut Memory::default(), jobs)
+    place_with_memory(machine, alive, proposed, &mut Memory::default(), jobs)
 }
 
 /// Returns `false` in the common cases in which [`place`] finds no workers.
@@ -174,7 +174,7 @@ pub(crate) fn may_place(machine: &Machine, jobs: &[NewJob]) -> bool {
 }
 
 /// Like [`place`], for a leader that remembers its earlier rounds.
-pub(crate) fn place_with(
+pub(crate) fn place_with_memory(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,
@@ -195,7 +195,7 @@ pub(crate) fn place_with(
             Body::Payload(_) => Work::Payloads(job.queue.clone()),
         };
         // A job whose id is already known or proposed may already have an assignment.
-        let is_new = machine.is_new(job) && proposed.number_of(job.id).is_none();
+        let is_new = machine.is_new(job) && proposed.proposal_number_of(job.id).is_none();
         if !is_new || !is_free || !offers.contains_key(&work) {
             return None;
         }

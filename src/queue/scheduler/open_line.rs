@@ -46,7 +46,7 @@ struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     fn new(turn: Turn, lane: &Lane, jobs: impl Fn() -> Iter<'a, u64, JobId>) -> Self {
-        let unstarted = (!lane.size.is_plain()).then(&jobs);
+        let unstarted = (!lane.size.is_one_slot_without_needs()).then(&jobs);
         Self { turn: Recency::Applied(turn), first: None, rest: jobs(), unstarted }
     }
 
@@ -58,7 +58,7 @@ impl<'a> Cursor<'a> {
     fn advance(&mut self, proposed: &Proposed) -> Option<u64> {
         let mut latest = None;
         let next = self.rest.find(|(_, id)| {
-            let number = proposed.number_of(**id);
+            let number = proposed.proposal_number_of(**id);
             latest = latest.max(number);
             number.is_none()
         });
@@ -76,12 +76,14 @@ impl<'a> Cursor<'a> {
         loop {
             let (_, job) = self.first?;
             if (source.is_kept || !workers.memory.kept_turns().contains_key(&job))
-                && let Some(target) = workers.target(source.pool, &sizes.point_of(job)?)
+                && let Some(target) =
+                    workers.find_start_or_reservation(source.pool, &sizes.point_of(job)?)
             {
                 return Some(target);
             }
-            let mut has_target = |point: &Point| workers.target(source.pool, point).is_some();
-            self.rest.seek(&sizes, &mut has_target);
+            let mut has_target =
+                |point: &Point| workers.find_start_or_reservation(source.pool, point).is_some();
+            self.rest.skip_to_matching_point(&sizes, &mut has_target);
             self.advance(source.proposed);
         }
     }
@@ -90,10 +92,10 @@ impl<'a> Cursor<'a> {
     fn overtaken_job(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<JobId> {
         let ((started, _), jobs) = (self.first?, self.unstarted.as_mut()?);
         loop {
-            let mut is_feasible = |point: &Point| workers.is_feasible(source.pool, point);
-            jobs.seek(&JobSizes(source.machine), &mut is_feasible);
+            let mut is_feasible = |point: &Point| workers.fits_an_idle_worker(source.pool, point);
+            jobs.skip_to_matching_point(&JobSizes(source.machine), &mut is_feasible);
             let (_, &job) = jobs.next().filter(|(sequence, _)| **sequence < started)?;
-            if source.proposed.number_of(job).is_none() {
+            if source.proposed.proposal_number_of(job).is_none() {
                 self.unstarted = None;
                 return Some(job);
             }
@@ -124,7 +126,7 @@ impl<'a> OpenLine<'a> {
     pub(super) fn new(source: Source<'a>, line: &'a Line) -> Self {
         let mut ungrouped = Cursor::new(line.ungrouped_turn(), source.lane, || line.jobs().iter());
         ungrouped.advance(source.proposed);
-        let smallest = match source.lane.size.is_plain() {
+        let smallest = match source.lane.size.is_one_slot_without_needs() {
             true => Vec::new(),
             false => line_skyline(source.machine, source.lane, line),
         };
@@ -148,11 +150,12 @@ impl<'a> OpenLine<'a> {
         kept: &KeptTurn,
         quota: &mut Quota<'a>,
     ) -> Option<Self> {
-        let job = source.machine.job(id).filter(|_| source.proposed.number_of(id).is_none())?;
+        let job =
+            source.machine.job(id).filter(|_| source.proposed.proposal_number_of(id).is_none())?;
         let mut ungrouped = Cursor::single(kept.group_turn, Some((job.sequence, id)));
         let mut groups = BTreeMap::new();
         if let Some(name) = job.group() {
-            quota.examine(name)?;
+            quota.track_group(name)?;
             let cursor = std::mem::replace(&mut ungrouped, Cursor::single(kept.group_turn, None));
             groups.insert(cursor.key()?, (name, cursor));
         }
@@ -180,14 +183,17 @@ impl<'a> OpenLine<'a> {
         if self.ungrouped.first.is_none() && !has_groups {
             return false;
         }
-        let any = match lane.size.is_plain() {
-            true => workers.target(pool, &Point::from_size(&Size::PLAIN)),
-            false => self.smallest.iter().find_map(|point| workers.target(pool, point)),
+        let any = match lane.size.is_one_slot_without_needs() {
+            true => workers.find_start_or_reservation(pool, &Point::from_size(&Size::PLAIN)),
+            false => self
+                .smallest
+                .iter()
+                .find_map(|point| workers.find_start_or_reservation(pool, point)),
         };
-        let Some(any) = any.filter(|_| !quota.withholds_from(lane)) else { return false };
-        let plain = lane.size.is_plain().then_some(any);
+        let Some(any) = any.filter(|_| !quota.withholds_last_slot_from(lane)) else { return false };
+        let plain = lane.size.is_one_slot_without_needs().then_some(any);
         self.ungrouped_target = plain.or_else(|| self.ungrouped.find_target(self.source, workers));
-        self.group_target = self.find_group(quota, workers, plain);
+        self.group_target = self.find_next_group(quota, workers, plain);
         let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
         self.reserves_at = targets.all(|it| it.is_reserving).then_some(version);
         self.key().is_some()
@@ -195,7 +201,7 @@ impl<'a> OpenLine<'a> {
 
     /// Examines groups until the first of `groups` is the one whose turn it is. `plain` is the
     /// target of all jobs, unless they are sized.
-    fn find_group(
+    fn find_next_group(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut Workers<'a>,
@@ -204,8 +210,9 @@ impl<'a> OpenLine<'a> {
         let source @ Source { machine, lane, pool, .. } = self.source;
         loop {
             if plain.is_none() {
-                let mut has_target = |point: &Point| workers.target(pool, point).is_some();
-                self.unexamined.seek(&GroupSizes(machine, lane), &mut has_target);
+                let mut has_target =
+                    |point: &Point| workers.find_start_or_reservation(pool, point).is_some();
+                self.unexamined.skip_to_matching_point(&GroupSizes(machine, lane), &mut has_target);
             }
             let first = self.first_group();
             let is_earlier = |it: &Position| {
@@ -214,7 +221,7 @@ impl<'a> OpenLine<'a> {
             if quota.may_examine_groups()
                 && let Some((_, front)) = self.unexamined.next_if(is_earlier)
             {
-                self.examine(&front.group, quota);
+                self.add_group_cursor(&front.group, quota);
                 continue;
             }
             let mut first = self.groups.first_entry()?;
@@ -226,15 +233,17 @@ impl<'a> OpenLine<'a> {
             } else if quota.admits(name, lane, first.key().1) {
                 return target;
             } else {
-                quota.skip(name);
+                quota.record_skipped_group(name);
                 first.remove();
             }
         }
     }
 
-    fn examine(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
+    fn add_group_cursor(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
         let Source { lane, proposed, .. } = self.source;
-        let Some(line) = quota.examine(name).and_then(|it| it.lines().get(lane)) else { return };
+        let Some(line) = quota.track_group(name).and_then(|it| it.lines().get(lane)) else {
+            return;
+        };
         let mut cursor = Cursor::new(line.turn, lane, || line.jobs.iter());
         if let Some(number) = cursor.advance(proposed) {
             cursor.turn = Recency::Proposed(number);
@@ -307,7 +316,7 @@ impl<'a> OpenLine<'a> {
     }
 
     /// Uses up the line's turn for the proposal with this number.
-    pub(super) fn move_back(&mut self, is_grouped: bool, number: u64) {
+    pub(super) fn move_to_back_of_rotation(&mut self, is_grouped: bool, number: u64) {
         self.turn = Recency::Proposed(number);
         if !is_grouped {
             self.ungrouped.turn = self.turn;

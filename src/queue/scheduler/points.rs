@@ -91,20 +91,24 @@ impl Points<Place, CachedRoom> for FreeRooms<'_> {
 impl Machine {
     /// Keeps the skylines of a job's line nearly complete on every node. A new leader would
     /// otherwise read all waiting jobs in its first turn.
-    pub(in crate::queue) fn summarize_line_of(&self, id: JobId, sequence: u64) {
+    pub(in crate::queue) fn precompute_line_skyline(&self, id: JobId, sequence: u64) {
         if !sequence.is_multiple_of(SUMMARIZE_EVERY) {
             return;
         }
         let Some(job) = self.job(id).filter(|job| job.is_ready()) else { return };
         let lane = job.lane();
-        if let Some(line) = self.indexes.lines().get(&lane).filter(|_| !lane.size.is_plain()) {
+        if let Some(line) =
+            self.indexes.lines().get(&lane).filter(|_| !lane.size.is_one_slot_without_needs())
+        {
             line_skyline(self, &lane, line);
         }
     }
 
     /// Computes the skylines of all lines of a restored state.
-    pub(in crate::queue) fn summarize_lines(&self) {
-        for (lane, line) in self.indexes.lines().iter().filter(|(it, _)| !it.size.is_plain()) {
+    pub(in crate::queue) fn precompute_all_skylines(&self) {
+        for (lane, line) in
+            self.indexes.lines().iter().filter(|(it, _)| !it.size.is_one_slot_without_needs())
+        {
             line_skyline(self, lane, line);
         }
     }

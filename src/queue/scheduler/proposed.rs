@@ -104,7 +104,7 @@ impl Proposed {
             lane: job.lane(),
             reach: machine
                 .worker(worker)
-                .map(|it| machine.registry.lane_scope(it))
+                .map(|it| machine.registry.reach_of_worker(it))
                 .unwrap_or_default(),
             is_grouped: job.group().is_some(),
         };
@@ -168,12 +168,12 @@ impl Proposed {
         self.jobs.len()
     }
 
-    pub(super) fn last_number(&self) -> u64 {
+    pub(super) fn last_proposal_number(&self) -> u64 {
         self.last
     }
 
     /// Returns the number of the proposal that assigns this job.
-    pub(super) fn number_of(&self, job: JobId) -> Option<u64> {
+    pub(super) fn proposal_number_of(&self, job: JobId) -> Option<u64> {
         self.jobs.get(&job).map(|assignment| assignment.number)
     }
 

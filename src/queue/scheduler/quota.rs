@@ -51,7 +51,7 @@ struct OrderedJobs<'a> {
 
 impl OrderedJobs<'_> {
     fn advance(&mut self, proposed: &Proposed) {
-        let next = self.rest.find(|(_, id)| proposed.number_of(**id).is_none());
+        let next = self.rest.find(|(_, id)| proposed.proposal_number_of(**id).is_none());
         self.first = next.map(|(sequence, _)| *sequence);
     }
 }
@@ -115,7 +115,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Starts tracking a group, and returns the group unless proposals have filled its limit.
-    pub(super) fn examine(&mut self, name: &GroupName) -> Option<&'a Group> {
+    pub(super) fn track_group(&mut self, name: &GroupName) -> Option<&'a Group> {
         let key = GroupKey::new(name);
         if let Some(known) = self.groups.get(&key) {
             return Some(known.group);
@@ -126,11 +126,11 @@ impl<'a> Quota<'a> {
         }
         let group = self.machine.indexes.groups().get(self.queue, name)?;
         let starts_left =
-            group.free_starts(self.rules, self.machine.now()).saturating_sub(proposed);
+            group.starts_allowed_now(self.rules, self.machine.now()).saturating_sub(proposed);
         let mut order = self
             .rules
             .ordered
-            .then(|| OrderedJobs { first: None, rest: group.lines().order().iter() });
+            .then(|| OrderedJobs { first: None, rest: group.lines().jobs_in_order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
         let slots = slots_left(self.rules.limit, group.active_count() + proposed);
         self.groups.insert(key, GroupQuota { group, starts_left, slots, order });
@@ -138,7 +138,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Returns whether the queue has only one slot left, and reserves it for another lane.
-    pub(super) fn withholds_from(&mut self, lane: &Lane) -> bool {
+    pub(super) fn withholds_last_slot_from(&mut self, lane: &Lane) -> bool {
         self.slots == 1 && self.last_slots.queue_reservation(lane).is_some()
     }
 
@@ -154,7 +154,7 @@ impl<'a> Quota<'a> {
     }
 
     /// Records that a line listed a group which cannot start its job.
-    pub(super) fn skip(&mut self, name: &GroupName) {
+    pub(super) fn record_skipped_group(&mut self, name: &GroupName) {
         let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != self.rules;
         self.outdated +=
             usize::from(self.groups.get(&GroupKey::new(name)).is_some_and(is_outdated));

@@ -65,7 +65,7 @@ impl<'a> Models<'a> {
     pub(super) fn new(machine: &'a Machine, demand: Demand<'a>) -> Self {
         let suitable = machine.hardware().models().filter(|(capacity, model)| {
             #[cfg(test)]
-            crate::queue::step_counter::count();
+            crate::queue::step_counter::count_one_step();
             capacity.fits(demand.size) && model.may_run(demand.class)
         });
         let known = |(capacity, model)| KnownModel {
@@ -90,7 +90,7 @@ impl<'a> Models<'a> {
         let (machine, demand) = (self.machine, self.demand);
         let suits = |worker: &&Worker| {
             #[cfg(test)]
-            crate::queue::step_counter::count();
+            crate::queue::step_counter::count_one_step();
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
                 && demand.is_met_by(machine, worker)
@@ -98,7 +98,7 @@ impl<'a> Models<'a> {
         };
         for known in &mut self.all {
             let is_excluded = known.is_unsuitable || known.is_claimed && !may_be_claimed;
-            if is_excluded || !known.capacity.fits_point(demand.size, point) {
+            if is_excluded || !known.capacity.has_room_for_point(demand.size, point) {
                 continue;
             }
             let names = &known.model.workers;
@@ -119,7 +119,7 @@ impl<'a> Models<'a> {
     }
 
     /// Records that a job of this size reserves.
-    pub(super) fn claim(&mut self, size: &Size) {
+    pub(super) fn record_reserved_size(&mut self, size: &Size) {
         self.all.iter_mut().for_each(|known| known.is_claimed |= known.capacity.fits(size));
     }
 }
@@ -163,7 +163,7 @@ impl<'a> Reservations<'a> {
 
     /// Returns whether the undecided reservations could keep a job from starting on a worker. If
     /// not, that start does not affect them either.
-    pub(super) fn may_exclude(
+    pub(super) fn may_block_start(
         &self,
         candidate: &Candidate<'_>,
         demand: Demand<'_>,
@@ -178,7 +178,7 @@ impl<'a> Reservations<'a> {
             }
             rest.get_or_insert_with(|| candidate.room.clone()).subtract(&waiter.size);
         }
-        rest.is_some_and(|rest| !rest.fits_point(demand.size, point))
+        rest.is_some_and(|rest| !rest.has_room_for_point(demand.size, point))
     }
 
     /// Chooses the workers of the undecided reservations, and returns all reservations. `wanted` is
@@ -193,15 +193,16 @@ impl<'a> Reservations<'a> {
         let is_large = machine.registry.free_workers().len() > COMPARED_MAX;
         for waiter in std::mem::take(&mut self.unresolved) {
             let named = |name: &WorkerId| machine.worker(name).map(|it| &**it);
-            let workers: Vec<&Worker> = match memory.reserved_by(waiter.job).filter(|_| is_large) {
-                Some(names) => {
-                    let other = wanted.filter(|it| !names.contains(&it.id));
-                    names.iter().filter_map(named).chain(other).collect()
-                }
-                None => waiter.demand.tagged_workers_if_few(machine).unwrap_or_else(|| {
-                    machine.registry.free().filter_map(|it| named(&it.worker)).collect()
-                }),
-            };
+            let workers: Vec<&Worker> =
+                match memory.workers_reserved_by(waiter.job).filter(|_| is_large) {
+                    Some(names) => {
+                        let other = wanted.filter(|it| !names.contains(&it.id));
+                        names.iter().filter_map(named).chain(other).collect()
+                    }
+                    None => waiter.demand.tagged_workers_if_few(machine).unwrap_or_else(|| {
+                        machine.registry.free().filter_map(|it| named(&it.worker)).collect()
+                    }),
+                };
             let chosen = choose_workers(machine, &waiter, &workers, candidates);
             for worker in &chosen {
                 if let Some(candidate) = candidates.get_mut(worker) {
@@ -228,7 +229,8 @@ fn choose_workers<'a>(
 ) -> Vec<WorkerId> {
     let mut ranked = Vec::new();
     for &worker in workers.iter().filter(|it| waiter.can_run_on(machine, it)) {
-        let candidate = candidates.examine(worker).filter(|it| waiter.may_reserve(it));
+        let candidate =
+            candidates.get_or_build_candidate(worker).filter(|it| waiter.may_reserve(it));
         ranked.extend(candidate.map(|it| (it.room.shortfall(&waiter.size), &worker.id)));
     }
     collections::sort_by(&mut ranked, Ord::cmp);
@@ -257,12 +259,12 @@ fn blocker_age_ms(machine: &Machine, candidate: &Candidate<'_>, size: &Size) -> 
         !room.fits(size)
     });
     let started = blocker.and_then(|job| job.run.as_ref()).map(|run| machine.started_at(run));
-    let since = started.or_else(|| first_detachment(machine, candidate.worker));
+    let since = started.or_else(|| earliest_detach_time(machine, candidate.worker));
     since.map_or(0, |at| machine.now().since(at))
 }
 
 /// Returns since when detached attempts hold a part of a worker. Their leases may last for days.
-fn first_detachment(machine: &Machine, worker: &Worker) -> Option<Millis> {
+fn earliest_detach_time(machine: &Machine, worker: &Worker) -> Option<Millis> {
     let detached = machine.leases.detached_from(&worker.id, None).take(EXAMINED_MAX);
     let sized = detached.filter(|job| machine.allocations().grant_of(*job).is_some());
     sized.filter_map(|job| Some(machine.leases.detachment(job)?.at_ms)).min()

@@ -93,7 +93,7 @@ mod tests {
     use crate::queue::tests::builders::worker;
 
     #[test]
-    fn memory_is_bounded_and_removed_jobs_are_swept() {
+    fn decline_history_is_bounded_and_drops_removed_jobs() {
         let (mut returns, name) = (Returns::default(), worker("w"));
         let half: Returners =
             (0..).map(|it| (Incarnation(it), name.clone())).take(RETURNS_MAX / 2).collect();

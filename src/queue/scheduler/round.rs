@@ -7,7 +7,7 @@ use std::ops::Bound;
 use crate::collections::{self, CollectExt};
 use crate::jobs::options::PRIORITY_MAX;
 use crate::jobs::resources::Size;
-use crate::queue::index::hardware::skip_unknown;
+use crate::queue::index::hardware::skip_unknown_resources;
 use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Turn};
 use crate::queue::index::skyline::Point;
 use crate::queue::index::sorted_map::{Iter, Ordered};
@@ -73,9 +73,9 @@ impl<'a> Round<'a> {
     ) -> Self {
         memory.expire(machine);
         let has_sizes = !machine.indexes.sizes().is_empty();
-        let names = if has_sizes { machine.hardware().names() } else { &NO_NAMES };
-        let mut demands = listed_demands(machine, names);
-        let unlisted = unlisted_backlogs(machine, names);
+        let names = if has_sizes { machine.hardware().resource_names() } else { &NO_NAMES };
+        let mut demands = indexed_demands(machine, names);
+        let unlisted = unindexed_backlogs(machine, names);
         if !unlisted.is_empty() || !more.is_empty() {
             let of_lines =
                 unlisted.iter().flatten().map(|&(lane, _)| Demand::from_lane(machine, lane));
@@ -87,11 +87,13 @@ impl<'a> Round<'a> {
         let mut workers =
             Workers::new(machine, alive, proposed, memory, demands.iter().map(|(it, _)| *it));
         for (pool, &(demand, lines)) in demands.iter().enumerate() {
-            if let Some(lines) = lines.filter(|_| !demand.size.is_plain()) {
+            if let Some(lines) = lines.filter(|_| !demand.size.is_one_slot_without_needs()) {
                 workers.add_skyline(pool, lines.skyline(&LineSizes(machine, demand)));
             }
         }
-        for &(lane, line) in unlisted.iter().flatten().filter(|(it, _)| !it.size.is_plain()) {
+        for &(lane, line) in
+            unlisted.iter().flatten().filter(|(it, _)| !it.size.is_one_slot_without_needs())
+        {
             if let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) {
                 workers.add_skyline(pool, &line_skyline(machine, lane, line));
             }
@@ -100,7 +102,7 @@ impl<'a> Round<'a> {
         let fronts = demands.iter().map(|&(demand, lines)| (demand, iter(lines))).collect();
         let (queues, heads) = (BTreeMap::new(), BinaryHeap::new());
         let mut round = Self { machine, alive, proposed, workers, fronts, queues, heads };
-        (0..demands.len()).for_each(|pool| round.next_front(pool));
+        (0..demands.len()).for_each(|pool| round.push_next_line(pool));
         round.add_kept_turns();
         for lines in unlisted {
             if let Some(&(lane, _)) = lines.first() {
@@ -121,14 +123,15 @@ impl<'a> Round<'a> {
     }
 
     /// Adds a pool's next line to `heads`, skipping sized lines in which no job has a target.
-    fn next_front(&mut self, pool: usize) {
+    fn push_next_line(&mut self, pool: usize) {
         let Some((demand, lines)) = self.fronts.get_mut(pool) else { return };
-        if !demand.size.is_plain() {
+        if !demand.size.is_one_slot_without_needs() {
             if lines.peek().is_none() || !self.workers.may_have_target(pool) {
                 return;
             }
-            let mut has_target = |point: &Point| self.workers.target(pool, point).is_some();
-            lines.seek(&LineSizes(self.machine, *demand), &mut has_target);
+            let mut has_target =
+                |point: &Point| self.workers.find_start_or_reservation(pool, point).is_some();
+            lines.skip_to_matching_point(&LineSizes(self.machine, *demand), &mut has_target);
         }
         if let Some((position, queue)) = lines.next() {
             let key = (position.rank, (Recency::Applied(position.turn), position.sequence));
@@ -177,11 +180,11 @@ impl<'a> Round<'a> {
                     if !self.workers.may_have_target(pool) => {}
                 Head::Front(pool, queue) | Head::Kept(pool, queue) => {
                     if matches!(head, Head::Front(..)) {
-                        self.next_front(pool);
+                        self.push_next_line(pool);
                     }
                     let all = self.machine.indexes.lines();
                     self.open(queue, key, || {
-                        let lines = all.range(Lane::first_at(queue.clone(), rank)..);
+                        let lines = all.range(Lane::min_key_for_rank(queue.clone(), rank)..);
                         lines.take_while(move |(lane, _)| lane.queue == *queue && lane.rank == rank)
                     });
                 }
@@ -203,7 +206,7 @@ impl<'a> Round<'a> {
 }
 
 /// Returns, in order, the demands in the index of fronts that free workers may be able to meet.
-fn listed_demands<'a>(
+fn indexed_demands<'a>(
     machine: &'a Machine,
     names: &BTreeSet<String>,
 ) -> Vec<(Demand<'a>, Listed<'a>)> {
@@ -218,11 +221,11 @@ fn listed_demands<'a>(
     };
     let ready = machine.indexes.ready();
     add(ready.fronts(), false, &PLAIN);
-    if !ready.other_fronts().is_empty() {
-        let mut rest = ready.other_fronts().range((false, Size::PLAIN)..);
+    if !ready.sized_or_suspect_fronts().is_empty() {
+        let mut rest = ready.sized_or_suspect_fronts().range((false, Size::PLAIN)..);
         while let Some(((is_suspect, size), fronts)) = rest.next() {
-            match skip_unknown(size, names) {
-                Some(next) => rest = ready.other_fronts().range((*is_suspect, next)..),
+            match skip_unknown_resources(size, names) {
+                Some(next) => rest = ready.sized_or_suspect_fronts().range((*is_suspect, next)..),
                 None => add(fronts, *is_suspect, size),
             }
         }
@@ -231,8 +234,8 @@ fn listed_demands<'a>(
 }
 
 /// Returns the open queues that have ready jobs, and that a free worker names.
-fn named_queues(machine: &Machine) -> Vec<&QueueName> {
-    let (named, mut found) = (machine.registry.free_queues(), Vec::new());
+fn queues_selected_by_workers(machine: &Machine) -> Vec<&QueueName> {
+    let (named, mut found) = (machine.registry.queues_named_by_free_workers(), Vec::new());
     let mut next = named.get_min().map(|(name, _)| name);
     while let Some(name) = next
         && let Some((lane, _)) =
@@ -251,17 +254,24 @@ fn named_queues(machine: &Machine) -> Vec<&QueueName> {
 /// Returns the lines that free workers may be able to serve, for the queues that the index of
 /// fronts does not describe: those that are wide, or have workers of their own. The lines are
 /// grouped by queue and priority, and no group is empty.
-fn unlisted_backlogs<'a>(
+fn unindexed_backlogs<'a>(
     machine: &'a Machine,
     names: &BTreeSet<String>,
 ) -> Vec<Vec<(&'a Lane, &'a Line)>> {
     let (ready, mut backlogs) = (machine.indexes.ready(), Vec::new());
-    for queue in ready.wide_queues().keys().chain(named_queues(machine)).collect_set() {
+    for queue in ready
+        .queues_with_many_lines()
+        .keys()
+        .chain(queues_selected_by_workers(machine))
+        .collect_set()
+    {
         for rank in 0..=PRIORITY_MAX {
             let next = |from: Bound<&Class>| {
                 let start = match from {
-                    Bound::Unbounded => Lane::first_at(queue.clone(), rank),
-                    Bound::Included(class) => Lane::first_in(queue.clone(), rank, class.clone()),
+                    Bound::Unbounded => Lane::min_key_for_rank(queue.clone(), rank),
+                    Bound::Included(class) => {
+                        Lane::min_key_for_class(queue.clone(), rank, class.clone())
+                    }
                     Bound::Excluded(class) => {
                         Lane::key_after_class(queue.clone(), rank, class.clone())
                     }

@@ -58,7 +58,7 @@ struct Search<'a> {
 
 impl<'a> Pool<'a> {
     fn has_job_for(&self, candidate: &Candidate<'_>) -> bool {
-        match self.demand.size.is_plain() {
+        match self.demand.size.is_one_slot_without_needs() {
             true => candidate.room.slots > 0 && candidate.admits(self.demand),
             false => self.smallest.iter().any(|point| candidate.fits(self.demand, point)),
         }
@@ -81,7 +81,7 @@ impl<'a> Pool<'a> {
     /// Adds a worker if it is suitable.
     fn add_if_suitable(&mut self, machine: &Machine, worker: &'a Worker, all: &mut Candidates<'a>) {
         if self.demand.is_met_by(machine, worker) {
-            self.workers.extend(all.examine(worker).map(|it| Reverse(it.rank)));
+            self.workers.extend(all.get_or_build_candidate(worker).map(|it| Reverse(it.rank)));
         }
     }
 
@@ -146,7 +146,7 @@ impl<'a> Workers<'a> {
             claims: 0,
         };
         let pools: Vec<_> = demands.map(pool).collect();
-        let has_sizes = pools.iter().any(|pool| !pool.demand.size.is_plain());
+        let has_sizes = pools.iter().any(|pool| !pool.demand.size.is_one_slot_without_needs());
         Self {
             machine,
             pools,
@@ -156,7 +156,7 @@ impl<'a> Workers<'a> {
             candidates: Candidates::new(machine, alive, proposed, has_sizes),
             reservations: Reservations::new(machine),
             memory,
-            last: proposed.last_number(),
+            last: proposed.last_proposal_number(),
         }
     }
 
@@ -175,10 +175,14 @@ impl<'a> Workers<'a> {
     /// Returns `false` if no job of a pool has a target.
     pub(super) fn may_have_target(&mut self, pool: usize) -> bool {
         let Some(known) = self.pools.get(pool) else { return false };
-        if known.demand.size.is_plain() {
+        if known.demand.size.is_one_slot_without_needs() {
             return self.least_loaded(pool).is_some();
         }
-        known.smallest.clone().iter().any(|point| self.target(pool, point).is_some())
+        known
+            .smallest
+            .clone()
+            .iter()
+            .any(|point| self.find_start_or_reservation(pool, point).is_some())
     }
 
     /// Returns `false` if no job of any pool fits now, so that jobs could only reserve.
@@ -195,7 +199,11 @@ impl<'a> Workers<'a> {
     }
 
     /// Returns what a job of a pool can do.
-    pub(super) fn target(&mut self, pool: usize, point: &Point) -> Option<Target<'a>> {
+    pub(super) fn find_start_or_reservation(
+        &mut self,
+        pool: usize,
+        point: &Point,
+    ) -> Option<Target<'a>> {
         if let Some(worker) = self.best_worker(pool, point) {
             return Some(Target { worker, is_reserving: false });
         }
@@ -204,14 +212,14 @@ impl<'a> Workers<'a> {
     }
 
     /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
-    pub(super) fn is_feasible(&mut self, pool: usize, point: &Point) -> bool {
+    pub(super) fn fits_an_idle_worker(&mut self, pool: usize, point: &Point) -> bool {
         self.find_large_enough(pool, point, true).is_some()
     }
 
     fn find_large_enough(&mut self, pool: usize, point: &Point, any: bool) -> Option<&'a Worker> {
         let machine = self.machine;
         let Pool { demand, models, .. } = self.pools.get_mut(pool)?;
-        if demand.size.is_plain() {
+        if demand.size.is_one_slot_without_needs() {
             return None;
         }
         let models = models.get_or_insert_with(|| Models::new(machine, *demand));
@@ -228,7 +236,7 @@ impl<'a> Workers<'a> {
         if pool.unfit.iter().any(|unfit| unfit.is_within(point)) {
             return None;
         }
-        let found = self.search(at, point, &Returners::new());
+        let found = self.find_fitting_worker(at, point, &Returners::new());
         if found.is_none() {
             let pool = self.pools.get_mut(at)?;
             pool.unfit.retain(|unfit| !point.is_within(unfit));
@@ -239,7 +247,7 @@ impl<'a> Workers<'a> {
     }
 
     /// If workers have returned a job, returns the least loaded other worker on which it fits now.
-    pub(super) fn best_after_return(
+    pub(super) fn best_alternative_worker(
         &mut self,
         pool: usize,
         job: JobId,
@@ -247,12 +255,17 @@ impl<'a> Workers<'a> {
     ) -> Option<&'a Worker> {
         let job = self.machine.job(job)?;
         let returners = self.memory.returns.take(job)?;
-        let found = self.search(pool, &Point::from_size(size), &returners);
+        let found = self.find_fitting_worker(pool, &Point::from_size(size), &returners);
         self.memory.returns.put(job, returners);
         found
     }
 
-    fn search(&mut self, at: usize, point: &Point, avoided: &Returners) -> Option<&'a Worker> {
+    fn find_fitting_worker(
+        &mut self,
+        at: usize,
+        point: &Point,
+        avoided: &Returners,
+    ) -> Option<&'a Worker> {
         let (demand, mut skipped, mut found) = (self.pools.get(at)?.demand, Vec::new(), None);
         while found.is_none()
             && let Some(first) = self.least_loaded(at)
@@ -268,7 +281,7 @@ impl<'a> Workers<'a> {
                     break;
                 }
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
-            } else if self.reservations.may_exclude(candidate, demand, point) {
+            } else if self.reservations.may_block_start(candidate, demand, point) {
                 self.reservations.resolve(&mut self.candidates, self.memory, Some(worker));
             } else {
                 found = Some(worker);
@@ -283,10 +296,11 @@ impl<'a> Workers<'a> {
         let machine = self.machine;
         let pool = self.pools.get_mut(at)?;
         let Demand { size, class, queue, .. } = pool.demand;
-        if !size.is_plain() && pool.search.is_none() {
+        if !size.is_one_slot_without_needs() && pool.search.is_none() {
             pool.start_search(machine, &mut self.candidates);
         }
-        let is_ordinary = size.is_plain() && queue.is_none() && class.tags.is_empty();
+        let is_ordinary =
+            size.is_one_slot_without_needs() && queue.is_none() && class.tags.is_empty();
         if is_ordinary
             && class.work == Work::Commands
             && !machine.registry.has_unrestricted_worker()
@@ -299,7 +313,7 @@ impl<'a> Workers<'a> {
             let rest = match &mut pool.search {
                 Some(Search { rest, hashed }) => {
                     let mut may_fit = |room: &Point| hashed.iter().any(|it| it.is_within(room));
-                    rest.seek(&FreeRooms(machine), &mut may_fit);
+                    rest.skip_to_matching_point(&FreeRooms(machine), &mut may_fit);
                     rest
                 }
                 None => &mut self.rest,
@@ -307,11 +321,13 @@ impl<'a> Workers<'a> {
             let may_be_better = |it: &Place| first.is_none_or(|f| WorkerRank::best_case(it) <= f);
             let Some((place, _)) = rest.next_if(may_be_better) else { return first };
             let Some(worker) = machine.worker(&place.worker) else { continue };
-            if !size.is_plain() {
+            if !size.is_one_slot_without_needs() {
                 pool.add_if_suitable(machine, worker, &mut self.candidates);
                 continue;
             }
-            for pool in self.pools.iter_mut().filter(|pool| pool.demand.size.is_plain()) {
+            for pool in
+                self.pools.iter_mut().filter(|pool| pool.demand.size.is_one_slot_without_needs())
+            {
                 pool.add_if_suitable(machine, worker, &mut self.candidates);
             }
         }
@@ -322,7 +338,9 @@ impl<'a> Workers<'a> {
         let suits = |pool: &Pool<'_>| {
             !pool.smallest.is_empty() && pool.demand.is_met_by(self.machine, worker) && {
                 let capacity = self.machine.capacity(worker);
-                pool.smallest.iter().any(|point| capacity.fits_point(pool.demand.size, point))
+                pool.smallest
+                    .iter()
+                    .any(|point| capacity.has_room_for_point(pool.demand.size, point))
             }
         };
         self.has_sizes && self.pools.iter().any(suits)
@@ -332,7 +350,7 @@ impl<'a> Workers<'a> {
     pub(super) fn reserve(&mut self, pool: usize, job: JobId, size: Size) {
         if let Some(Pool { demand, models: Some(models), claims, .. }) = self.pools.get_mut(pool) {
             *claims += 1;
-            models.claim(&size);
+            models.record_reserved_size(&size);
             self.reservations.add(job, *demand, size);
         }
     }
@@ -346,7 +364,7 @@ impl<'a> Workers<'a> {
     pub(super) fn allocate(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
         let demand = self.pools.get(pool)?.demand;
         self.last += 1;
-        self.candidates.get_mut(&worker.id)?.start(demand, size, self.last);
+        self.candidates.get_mut(&worker.id)?.allocate_room(demand, size, self.last);
         Some(self.last)
     }
 }

@@ -38,7 +38,8 @@ impl Machine {
     ) -> Result<(), ImageError> {
         let saved = &record.saved;
         let has_room = |job: &Job| {
-            let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
+            let (count, bytes) =
+                job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
             job.checkpoint(&saved.name).is_none()
                 && totals_error(&saved.name, count + 1, bytes + saved.value.len()).is_none()
         };

@@ -65,7 +65,8 @@ impl Machine {
             assert!(job.run.iter().all(|run| run.chosen.is_possible()), "job {}", job.id);
             assert!(job.ending.iter().all(|ending| ending.order < self.next_finish_order));
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
-            let awaits_key = job.status == Status::Pending && self.key_user(job).is_some();
+            let awaits_key =
+                job.status == Status::Pending && self.started_job_with_same_key(job).is_some();
             assert_eq!(job.constraints().awaits_key, awaits_key, "job {}", job.id);
             let is_running = job.status == Status::Running;
             assert!(
@@ -93,7 +94,7 @@ impl Machine {
     /// Checks that no job would wait forever, and that batch counts are correct.
     fn assert_no_endless_waits(&self) {
         for (id, place, waiting) in self.dependencies.edges() {
-            let is_open = self.can_be_awaited(id, place);
+            let is_open = self.can_wait_on_job_end(id, place);
             let hears = |due: &Due| match due {
                 Due::Ended { job, below, .. } => *job == id && place < *below,
                 Due::Batch(_) => false,
@@ -111,13 +112,15 @@ impl Machine {
         }
         for job in self.jobs.values() {
             assert_eq!(job.members().is_some(), job.options().hold, "job {}", job.id);
-            let Some(members) = job.members().filter(|_| job.counts_members()) else { continue };
+            let Some(members) = job.members().filter(|_| job.is_counting_members()) else {
+                continue;
+            };
             let counted = open.get(&job.id).copied().unwrap_or_default();
             assert_eq!(counted, members.open, "batch {}", job.id);
             let is_waiting = job.status == Status::Pending
                 && members.is_done()
                 && !members.released
-                && !self.is_batch_suspended(job);
+                && !self.must_callback_keep_waiting(job);
             let is_due = || self.dependencies.due().any(|(_, due)| *due == Due::Batch(job.id));
             assert!(!is_waiting || is_due(), "batch {} finished but has no notification", job.id);
         }
@@ -144,7 +147,7 @@ impl Machine {
         self.leases.records().for_each(|record| rebuilt.leases.restore(record));
         self.resource_records().for_each(|record| rebuilt.put_resources(record));
         for (order, due) in self.dependencies.due() {
-            rebuilt.dependencies.queue_notification(order, *due);
+            rebuilt.dependencies.enqueue_notification(order, *due);
         }
         for attempt in self.stopping.iter() {
             rebuilt.add_stopping(attempt.clone());
@@ -177,9 +180,9 @@ impl Machine {
         }
         self.group_records().for_each(|group| rebuilt.restore_group(&group));
         for (queue, last) in self.indexes.groups().sweeps() {
-            rebuilt.indexes.set_sweep(queue, last.clone());
+            rebuilt.indexes.set_sweep_cursor(queue, last.clone());
         }
-        rebuilt.indexes.restore_starts(self.indexes.ready().starts());
+        rebuilt.indexes.restore_start_count(self.indexes.ready().total_start_count());
         self.turn_records().for_each(|turn| rebuilt.restore_turn(turn));
         for (id, forgotten) in self.forgotten.iter() {
             rebuilt.forgotten.keep(id, forgotten);

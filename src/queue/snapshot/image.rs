@@ -260,7 +260,11 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) constraints: Option<Option<Constraints>>,
     /// From [`Level::RESILIENCE`] on. Omitted if it is empty and no later field is set.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "some_list")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "deserialize_some_list"
+    )]
     pub(in crate::queue) usage: Option<Vec<AttemptUsage>>,
     /// From [`Level::PLACEMENT`] on. The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -274,7 +278,7 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     pub(in crate::queue) submitted: Option<Arc<Options>>,
 }
 
-fn some_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+fn deserialize_some_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<T>>, D::Error> {
     list(deserializer).map(Some)
@@ -483,7 +487,9 @@ impl Machine {
         let keys = Arc::clone(&self.keys);
         std::iter::once(encode_part(HEADER, &header))
             .chain(groups)
-            .chain(key_records(&keys).into_iter().map(|record| Ok(Part::from_record(record))))
+            .chain(
+                encode_token_records(&keys).into_iter().map(|record| Ok(Part::from_record(record))),
+            )
             .chain(chunked_parts(STOPPING, self.stopping.iter()))
             .chain(chunked_parts(DRAINING, self.draining.iter()))
             .chain(self.output_parts())
@@ -500,7 +506,7 @@ impl Machine {
     }
 
     fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
-        let starts = self.indexes.ready().starts();
+        let starts = self.indexes.ready().total_start_count();
         chunked_parts(GROUPS, self.group_records())
             .chain(chunked_parts(SWEEPS, self.indexes.groups().sweeps().iter()))
             .chain((starts > 0).then(|| encode_part(STARTS, &starts)))
@@ -528,7 +534,7 @@ fn chunked_parts_with_size<T: Serialize>(
 }
 
 /// Encodes the token state, unless it is the default.
-fn key_records(keys: &Keys) -> Vec<Vec<u8>> {
+fn encode_token_records(keys: &Keys) -> Vec<Vec<u8>> {
     let tokens: Vec<&Token> = keys.iter().collect();
     let groups = tokens.chunks(GROUP_TOKENS);
     let mut records: Vec<_> =
@@ -659,13 +665,13 @@ fn job_record<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
         extra: job
             .extra
             .as_deref()
-            .filter(|extra| has_record(extra))
+            .filter(|extra| needs_extra_record(extra))
             .map(|extra| Box::new(extra_record(extra))),
     }
 }
 
 /// Returns whether any field is set that [`ExtraRecord`] stores. The others have their own records.
-fn has_record(extra: &Extra) -> bool {
+fn needs_extra_record(extra: &Extra) -> bool {
     extra.options.is_some()
         || !Extra { output: None, retained_for: None, checkpoints: None, ..extra.clone() }
             .is_empty()

@@ -10,7 +10,7 @@ use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Outcome, QueueOutcome, Release, Stamped};
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::QueueChange;
-use crate::queue::apply::retries::outcome_unknown;
+use crate::queue::apply::retries::unknown_outcome_failure;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
@@ -79,10 +79,10 @@ impl Machine {
     /// Turns this state into a new cluster's initial state. All workers leave and release their
     /// jobs, except those with long leases. The log clock is set, and the index jumps forward.
     pub fn rebase(mut self, how: Rebase) -> Result<(Self, Rebased), RebaseError> {
-        let start = self.start_index(how)?;
+        let start = self.rebased_start_index(how)?;
         let how = Rebase { now: self.calendar.to_log(how.now), ..how };
         let interrupted = self.counts().running;
-        self.detach_all();
+        self.detach_leased_for_restore();
         self.fail_at_most_once_jobs(how.now);
         let live = self.workers().filter(|worker| worker.state == WorkerState::Live);
         let live: Vec<_> = live.map(|worker| (worker.id.clone(), worker.incarnation)).collect();
@@ -107,15 +107,17 @@ impl Machine {
                 && !job.status.is_final()
                 && (job.status == Status::Pending || self.leases.detachment(job.id).is_none())
         });
-        let end = outcome_unknown("the cluster was restored, and the job may have run before that");
+        let end = unknown_outcome_failure(
+            "the cluster was restored, and the job may have run before that",
+        );
         for id in unsure.map(|job| job.id).collect::<Vec<_>>() {
             self.finish_job(id, end.clone(), &mut Vec::new());
         }
     }
 
-    fn start_index(&self, how: Rebase) -> Result<Index, RebaseError> {
-        if how.now < self.wall() && how.fences_above.is_none() {
-            return Err(RebaseError::ClockBehind(self.wall().since(how.now)));
+    fn rebased_start_index(&self, how: Rebase) -> Result<Index, RebaseError> {
+        if how.now < self.applied_wall_time() && how.fences_above.is_none() {
+            return Err(RebaseError::ClockBehind(self.applied_wall_time().since(how.now)));
         }
         if is_planted(Bug::RestoreFencesFall) {
             return Ok(Index(self.applied.0 + (1 << 36)));
@@ -123,7 +125,7 @@ impl Machine {
         let by_clock = how.now.0.saturating_mul(ENTRIES_PER_MS);
         // `by_age` exceeds `by_clock` only if an earlier restore was configured to start ahead of
         // the clock.
-        let since = how.now.since(self.wall()).saturating_mul(ENTRIES_PER_MS);
+        let since = how.now.since(self.applied_wall_time()).saturating_mul(ENTRIES_PER_MS);
         let by_age = self.applied.0.saturating_add(since);
         let by_hand = how.fences_above.map_or(0, |fence| fence.0 / ASSIGNMENTS_PER_ENTRY_MAX + 1);
         let start = by_clock.max(by_age).max(by_hand).max(START_INDEX_MIN);

@@ -20,7 +20,7 @@ use crate::queue::codec;
 use crate::queue::digest::{DIGEST_EVERY, DIGESTS_KEPT, Digest};
 use crate::queue::index::crons::Cron;
 use crate::queue::index::dependencies::Due;
-use crate::queue::index::groups::are_valid;
+use crate::queue::index::groups::are_valid_group_rules;
 use crate::queue::index::purged_ids::Forgotten;
 use crate::queue::index::unique_keys::{Lock, Place};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -201,7 +201,7 @@ impl Restore {
         // All sums were recomputed from the records.
         let restored = machine.digest();
         if restored == written {
-            machine.summarize_lines();
+            machine.precompute_all_skylines();
             Ok(machine)
         } else {
             Err(ImageError::Digest { written, restored })
@@ -257,7 +257,7 @@ impl Restore {
             && machine.indexes.ruled() < RULED_QUEUES_MAX
             && QueueChange::Limit(rules.limit).fault().is_none()
             && QueueChange::Rate(rules.rate).fault().is_none()
-            && are_valid(rules.per_group)
+            && are_valid_group_rules(rules.per_group)
             && (rules.per_group.is_empty() || machine.level >= Level::GROUPS)
             && (rules.rate.is_some() || !rules.rests && rules.next_start_us == 0)
             && rules.retain.is_none_or(|it| {
@@ -310,7 +310,7 @@ impl Restore {
         let intake = Intake::from_code(it.intake)
             .ok_or_else(|| inconsistency_error("a worker has an unknown intake mode"))?;
         let fits = (1..=WORKER_SLOTS_MAX).contains(&it.slots)
-            && workers::is_valid_serves(&it.serves)
+            && workers::is_valid_queue_list(&it.serves)
             && it.tags.fault().is_none()
             && it.incarnation <= Incarnation::MAX
             && is_issued_fence(machine, it.last_assigned);
@@ -403,7 +403,7 @@ impl Restore {
         if let Some((callback, place)) = job.batch().filter(|_| !job.status.is_final()) {
             self.members.entry(callback).or_default().push(place);
         }
-        if let Some(members) = job.members().filter(|_| job.counts_members()) {
+        if let Some(members) = job.members().filter(|_| job.is_counting_members()) {
             self.callbacks.push((job.id, job.sequence, members.open));
         }
         machine.insert(job);
@@ -454,7 +454,7 @@ impl Restore {
         if it.order >= machine.next_finish_order || it.below > machine.next_sequence {
             return Err(inconsistency_error("a notification refers to a future event"));
         }
-        machine.dependencies.queue_notification(it.order, due);
+        machine.dependencies.enqueue_notification(it.order, due);
         Ok(())
     }
 
@@ -535,10 +535,10 @@ impl Restore {
                 let List::<(QueueName, Option<GroupName>)>(sweeps) = decode(record)?;
                 sweeps
                     .into_iter()
-                    .for_each(|(queue, last)| machine.indexes.set_sweep(&queue, last));
+                    .for_each(|(queue, last)| machine.indexes.set_sweep_cursor(&queue, last));
             }
             STARTS => match decode(record)? {
-                starts @ ..=COUNTER_MAX => machine.indexes.restore_starts(starts),
+                starts @ ..=COUNTER_MAX => machine.indexes.restore_start_count(starts),
                 _ => return Err(inconsistency_error("a counter is out of bounds")),
             },
             _ => {
@@ -557,7 +557,7 @@ impl Restore {
     }
 
     /// Checks that no job would wait forever.
-    fn check_waits(&self, machine: &Machine) -> Result<(), ImageError> {
+    fn check_no_endless_waits(&self, machine: &Machine) -> Result<(), ImageError> {
         let mut due = BTreeMap::new();
         for (_, it) in machine.dependencies.due() {
             if let Due::Ended { job, below, .. } = it {
@@ -565,7 +565,7 @@ impl Restore {
             }
         }
         for (id, place, waiting) in machine.dependencies.edges() {
-            if !machine.can_be_awaited(id, place)
+            if !machine.can_wait_on_job_end(id, place)
                 && due.get(&id).is_none_or(|below| *below <= place)
             {
                 return Err(inconsistency_error(&format!("job {waiting} would wait forever")));
@@ -592,7 +592,7 @@ impl Restore {
             return Err(inconsistency_error("the cron count does not match the trailer"));
         }
         if let Some(machine) = &self.machine {
-            self.check_waits(machine)?;
+            self.check_no_endless_waits(machine)?;
             machine.check_leases()?;
         }
         self.digest = Some(trailer.digest);

@@ -18,7 +18,7 @@ fn set_offset(rig: &mut Rig, offset_ms: i64) {
     rig.apply(Command::ChangeClock(ClockChange::Offset(offset_ms)));
 }
 
-fn with_job(options: Options) -> Rig {
+fn rig_with_one_job(options: Options) -> Rig {
     let mut rig = Rig { now: START, step_ms: 0, ..Rig::with_round_trips(Level::RESILIENCE) };
     rig.apply(Command::SetLimits(Limits { finished_age_ms_max: HOUR, ..Limits::default() }));
     rig.submit(command_with(1, options));
@@ -26,7 +26,7 @@ fn with_job(options: Options) -> Rig {
 }
 
 fn with_finished_job() -> Rig {
-    let mut rig = with_job(Options::default());
+    let mut rig = rig_with_one_job(Options::default());
     rig.cancel(1);
     rig
 }
@@ -52,7 +52,7 @@ fn has_failed(job: Option<&Job>) -> bool {
 fn clock_offset_does_not_change_delay_or_ttl() {
     for offset_ms in [YEAR.cast_signed(), -YEAR.cast_signed()] {
         let options = Options { delay_ms: Some(HOUR), ttl_ms: Some(5000), ..Options::default() };
-        let mut rig = with_job(options);
+        let mut rig = rig_with_one_job(options);
         set_offset(&mut rig, offset_ms);
         let shown = rig.view(1).held_ms;
         assert_eq!(shown, Some(Millis((START + HOUR).strict_add_signed(offset_ms))));
@@ -65,7 +65,7 @@ fn clock_offset_does_not_change_delay_or_ttl() {
 fn start_time_follows_the_wall_clock_and_starts_the_ttl() {
     for (offset_ms, wait_ms) in [(HOUR.cast_signed(), HOUR), (-HOUR.cast_signed(), 3 * HOUR)] {
         let at_ms = Some(Millis(START + 2 * HOUR));
-        let mut rig = with_job(Options { at_ms, ttl_ms: Some(5000), ..Options::default() });
+        let mut rig = rig_with_one_job(Options { at_ms, ttl_ms: Some(5000), ..Options::default() });
         set_offset(&mut rig, offset_ms);
         assert_eq!(rig.view(1).held_ms, at_ms);
         assert_eq!(rig.machine.next_wake_ms(), Some(Millis(START + wait_ms)));
@@ -76,7 +76,8 @@ fn start_time_follows_the_wall_clock_and_starts_the_ttl() {
 
 #[test]
 fn setting_the_clock_back_does_not_release_a_scheduled_job() {
-    let mut rig = with_job(Options { at_ms: Some(Millis(START + HOUR)), ..Options::default() });
+    let mut rig =
+        rig_with_one_job(Options { at_ms: Some(Millis(START + HOUR)), ..Options::default() });
     let back = ClockChange::Offset(-YEAR.cast_signed());
     rig.apply_after(YEAR, Command::ChangeClock(back));
     assert_after_exactly(&mut rig, HOUR, is_ready);
@@ -93,7 +94,7 @@ fn clock_jump_forward_and_back_purges_nothing() {
 
 #[test]
 fn clock_running_ahead_does_not_extend_retention() {
-    let mut rig = with_job(Options::default());
+    let mut rig = rig_with_one_job(Options::default());
     set_offset(&mut rig, YEAR.cast_signed());
     rig.cancel(1);
     set_offset(&mut rig, 0);

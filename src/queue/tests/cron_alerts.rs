@@ -10,7 +10,7 @@ use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::queue::query::list::Filter;
 use crate::queue::tests::builders::{pair, queue, verdict};
 use crate::queue::tests::crons::{add, change, cron, fire, view};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{JobId, Level, Millis, UniqueKey};
 use crate::wire::crons::LIST_CRONS_MAX;
 use crate::wire::message::Reply;
@@ -40,7 +40,7 @@ fn fire_next_slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
     let at = view(rig, "c").next_ms.unwrap().0;
     rig.now = at;
     let fired = fire(rig, "c", at, at + next_in_ms);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     if let Fired::Submitted(job) = fired { Some(job) } else { None }
 }
 
@@ -152,7 +152,7 @@ fn cron_stalls_after_an_hour_plus_its_delay_unless_paused() {
 }
 
 #[test]
-fn key_of_a_completed_job_causes_no_stall() {
+fn unique_key_held_by_a_completed_job_does_not_mark_a_cron_stalled() {
     let mut rig =
         rig(Level::RESILIENCE, Options { unique_for_ms: Some(9 * HOUR_MS), ..unique_options() });
     let job = fire_next_slot(&mut rig, HOUR_MS).unwrap();

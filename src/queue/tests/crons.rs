@@ -15,7 +15,7 @@ use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::tests::builders::{id, queue};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{CronName, Index, JobId, Level, Millis};
 
 fn name(text: &str) -> CronName {
@@ -90,7 +90,7 @@ fn fire_due(rig: &mut Rig, text: &str) -> Vec<Fired> {
     }
 }
 
-fn count(outcomes: &[Fired]) -> usize {
+fn count_submitted_jobs(outcomes: &[Fired]) -> usize {
     outcomes.iter().filter(|it| matches!(it, Fired::Submitted(_))).count()
 }
 
@@ -130,7 +130,7 @@ fn early_or_out_of_order_slot_is_stale() {
 }
 
 #[test]
-fn recreated_cron_is_a_new_cron() {
+fn removed_and_recreated_cron_has_a_new_identity() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let created = rig.machine.crons().get(&name("c")).unwrap().created;
@@ -177,13 +177,17 @@ fn missed_slots_follow_the_policy() {
         add(&mut rig, cron("c", missed), 11_000);
         rig.now = 205_000;
         let outcomes = fire_due(&mut rig, "c");
-        assert_eq!((count(&outcomes), outcomes.len()), (jobs, entries), "{missed:?}");
+        assert_eq!(
+            (count_submitted_jobs(&outcomes), outcomes.len()),
+            (jobs, entries),
+            "{missed:?}"
+        );
         let view = view(&rig, "c");
         assert_eq!((view.fired, view.skipped), (jobs as u64, skipped), "{missed:?}");
         assert_eq!(view.next_ms, Some(Millis(211_000)));
         // A second outage behaves the same.
         rig.now = 405_000;
-        assert_eq!(count(&fire_due(&mut rig, "c")), jobs, "{missed:?}");
+        assert_eq!(count_submitted_jobs(&fire_due(&mut rig, "c")), jobs, "{missed:?}");
     }
 }
 
@@ -193,7 +197,11 @@ fn catch_up_is_bounded() {
     add(&mut rig, cron("c", Missed::All), 11_000);
     rig.now = 11_000 + 10_000 * 2_000_000;
     let outcomes = fire_due(&mut rig, "c");
-    assert_eq!(count(&outcomes), MADE_UP_MAX as usize + 6, "and those of the last minute");
+    assert_eq!(
+        count_submitted_jobs(&outcomes),
+        MADE_UP_MAX as usize + 6,
+        "and those of the last minute"
+    );
     assert_eq!(outcomes.len(), MADE_UP_MAX as usize + 6, "the others are jumped over");
 }
 
@@ -354,11 +362,11 @@ fn replaced_cron_keeps_its_pause_counters_and_due_slot() {
     assert_eq!(replace(&mut rig, large, 15_000), Outcome::CronAdded(CronAddOutcome::Exhausted));
     let view = view(&rig, "c");
     assert_eq!((&*view.spec, view.fired, view.paused_ms), ("@every 3s", 1, Some(Millis(11_000))));
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }
 
 #[test]
-fn note_lists_missed_and_rejected_slots_from_the_corrections_level() {
+fn cron_note_details_missed_and_rejected_slots_by_feature_level() {
     for (level, note) in [
         (Level::COMMANDS, "missed 1"),
         (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),
@@ -370,9 +378,9 @@ fn note_lists_missed_and_rejected_slots_from_the_corrections_level() {
         assert_eq!(fire_due(&mut rig, "c"), [Fired::Refused]);
         rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Resume));
         rig.now = 85_000;
-        assert_eq!(count(&fire_due(&mut rig, "c")), 6);
+        assert_eq!(count_submitted_jobs(&fire_due(&mut rig, "c")), 6);
         assert_eq!(view(&rig, "c").note(|at| at.0.to_string()), note);
-        assert_eq!(restored(&rig.machine), rig.machine);
+        assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     }
 }
 

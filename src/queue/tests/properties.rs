@@ -27,7 +27,7 @@ use crate::queue::job::Job;
 use crate::queue::machine::{Applied, Machine};
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{id, queue, tags, verdict, worker};
-use crate::queue::tests::rig::{records, restored};
+use crate::queue::tests::rig::{records, snapshot_round_trip};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey,
@@ -378,7 +378,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         Op::ChangeGroupRules(which, change) => {
             Command::ChangeGroupRules(queue(["p", "q", "r"][usize::from(*which)]), *change)
         }
-        Op::Fail(nth, next) => failure(machine, *nth, *next)?,
+        Op::Fail(nth, next) => fail_running_job_command(machine, *nth, *next)?,
         Op::RunNow(number) => Command::RunNow(vec![id(*number)]),
         Op::Update(job, correction, for_retry) => {
             Command::UpdateJobs(vec![id(*job)], Box::new(correction.clone()), *for_retry)
@@ -388,7 +388,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
 }
 
 /// Fails one of the running jobs, if there is any.
-fn failure(machine: &Machine, nth: u64, next: NextStep) -> Option<Command> {
+fn fail_running_job_command(machine: &Machine, nth: u64, next: NextStep) -> Option<Command> {
     let mut jobs = (0..24).filter_map(|number| machine.job(id((nth + number) % 24)));
     let job = jobs.find(|job| job.status == Status::Running)?;
     let update = StatusUpdate { job: job.id, fence: job.fence()?, verdict: verdict(false) };
@@ -666,7 +666,7 @@ proptest! {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = Machine::new();
         run(&mut machine, before, &mut |_, _, _| {});
-        let mut copy = restored(&machine);
+        let mut copy = snapshot_round_trip(&machine);
         copy.assert_consistent();
         prop_assert!(copy == machine);
         prop_assert_eq!(records(&copy), records(&machine));

@@ -24,7 +24,7 @@ use crate::queue::tests::builders::{
 };
 use crate::types::{Fence, Incarnation, JobId, Level, Millis};
 
-/// What [`Rig::start`] returns if no job starts.
+/// What [`Rig::start_scheduled_jobs`] returns if no job starts.
 pub(crate) const NONE: [u64; 0] = [];
 
 /// A state machine, a clock, and the output of the last entry.
@@ -159,7 +159,7 @@ impl Rig {
 
     /// Continues from a snapshot, which must restore an equal state.
     pub(crate) fn restore(&mut self) {
-        self.machine = restored(&self.machine);
+        self.machine = snapshot_round_trip(&self.machine);
     }
 }
 
@@ -235,7 +235,7 @@ impl Rig {
     }
 
     /// Applies the scheduler's choice, none of which may be rejected. Returns the jobs that start.
-    pub(crate) fn start(&mut self) -> Vec<u64> {
+    pub(crate) fn start_scheduled_jobs(&mut self) -> Vec<u64> {
         let pairs = self.schedule();
         assert_eq!(self.assign(pairs.clone()), pairs.len());
         pairs.iter().map(|pair| number(pair.job)).collect()
@@ -314,7 +314,7 @@ impl Rig {
     }
 
     /// Returns a job's status and attempt number, as a client sees them.
-    pub(crate) fn state(&self, number: u64) -> (Status, u32) {
+    pub(crate) fn status_and_attempt(&self, number: u64) -> (Status, u32) {
         let view = self.view(number);
         (view.status, view.attempt)
     }
@@ -384,7 +384,7 @@ pub(crate) fn restore(
 }
 
 /// Restores a machine from its snapshot, and asserts that the copy is consistent and equal.
-pub(crate) fn restored(machine: &Machine) -> Machine {
+pub(crate) fn snapshot_round_trip(machine: &Machine) -> Machine {
     let copy = restore(machine.records()).unwrap();
     copy.assert_consistent();
     assert_eq!(copy, *machine, "the snapshot restores another state");

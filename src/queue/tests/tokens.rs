@@ -13,7 +13,7 @@ use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
 use crate::queue::tests::builders::{command, id, payload, queue, registration, worker};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{Level, Millis};
 
 pub(crate) fn token(text: &str) -> NewToken {
@@ -49,7 +49,7 @@ fn add(rig: &mut Rig, new: NewToken) -> KeyOutcome {
 fn bootstrap_requires_tokens_but_upgrade_does_not() {
     let new = Rig::at_level(Level::NEWEST).machine;
     assert!(new.keys().are_required());
-    assert_eq!(restored(&new), new);
+    assert_eq!(snapshot_round_trip(&new), new);
     let mut old = Rig::new();
     for level in 2..=Level::NEWEST.0 {
         old.raise_level(Level(level));
@@ -57,7 +57,7 @@ fn bootstrap_requires_tokens_but_upgrade_does_not() {
     assert!(!old.machine.keys().are_required());
     assert_eq!(change(&mut old, KeyChange::Required(true)), KeyOutcome::Changed);
     assert!(old.machine.keys().are_required());
-    assert_eq!(restored(&old.machine), old.machine);
+    assert_eq!(snapshot_round_trip(&old.machine), old.machine);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn adding_a_token_is_idempotent_and_revoking_removes_it() {
     let other = NewToken { name: "bob".into(), ..token("k7qm2xpa") };
     assert_eq!(add(&mut rig, other), KeyOutcome::Taken);
     assert_ne!(rig.machine.digest(), before);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     let id: TokenId = "k7qm2xpa".parse().unwrap();
     assert_eq!(rig.machine.keys().get(&id).unwrap().view().name, "alice");
     assert_eq!(change(&mut rig, KeyChange::Revoke(id)), KeyOutcome::Changed);
@@ -92,7 +92,7 @@ fn full_token_set_evicts_only_long_expired_tokens() {
             KeyOutcome::Changed
         );
     }
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     assert_eq!(add(&mut rig, numbered_token(TOKENS_MAX)), KeyOutcome::TooMany);
     rig.now += 31 * 24 * 3_600_000;
     assert_eq!(add(&mut rig, numbered_token(TOKENS_MAX)), KeyOutcome::Changed);
@@ -121,7 +121,7 @@ fn entries_and_workers_record_their_token() {
     // Later anonymous commands are not attributed to the previous user.
     rig.register_commands("v", 1);
     assert_eq!(rig.machine.worker(&worker("v")).unwrap().owner, None);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
     let mut keys = vec![Arc::clone(rig.machine.keys())];
     for _ in 0..2 {
         assert_eq!(change(&mut rig, revoke.clone()), KeyOutcome::Changed);
-        keys.push(Arc::clone(restored(&rig.machine).keys()));
+        keys.push(Arc::clone(snapshot_round_trip(&rig.machine).keys()));
     }
     assert!(keys[0] != keys[1] && keys[1] == keys[2]);
     let disguised = NewToken { id: TokenId::for_certificate("other"), ..numbered_token(1) };

@@ -118,7 +118,7 @@ impl<W> Replica<W> {
                 EntryKind::Noop => {}
                 EntryKind::Configuration => {
                     let next = configuration::decode(&entry.data).ok()?.level;
-                    keys = keys.at_level(std::mem::replace(&mut level, next), next);
+                    keys = keys.after_level_change(std::mem::replace(&mut level, next), next);
                 }
                 EntryKind::Command => {
                     let stamped = codec::decode(&entry.data).ok()?;

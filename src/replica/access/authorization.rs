@@ -88,7 +88,7 @@ fn has_restricted_references(token: &Token, request: &Request) -> bool {
 impl<W> Replica<W> {
     /// Sets the function that returns a waiter's credential. Without this function, only requests
     /// that specify their caller are checked.
-    pub(crate) fn identify_callers(&mut self, credential_of: fn(&W) -> Option<TokenId>) {
+    pub(crate) fn set_credential_lookup(&mut self, credential_of: fn(&W) -> Option<TokenId>) {
         self.callers.credential_of = credential_of;
     }
 
@@ -162,7 +162,7 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn hidden_reference_error(&self, job: &NewJob) -> Option<Refusal> {
         let by = self.callers.by.as_ref().filter(|_| self.callers.checks_references)?;
         let token = self.machine.keys().get(&by.token?)?;
-        if let Some(old) = self.machine.denied_replacement(token, job) {
+        if let Some(old) = self.machine.denied_replacement_target(token, job) {
             return Some(command_denied_error(old));
         }
         references(job)
@@ -172,8 +172,8 @@ impl<W> Replica<W> {
 
     /// Checks the caller again after a read is confirmed. This node may have applied a revocation
     /// while the read was waiting.
-    pub(in crate::replica) fn check_reader(&self, waiter: &W) -> Result<(), Refusal> {
-        self.callers.credential_of(waiter).map_or(Ok(()), |id| self.check_applied(id))
+    pub(in crate::replica) fn recheck_reader_credential(&self, waiter: &W) -> Result<(), Refusal> {
+        self.callers.credential_of(waiter).map_or(Ok(()), |id| self.check_applied_credential(id))
     }
 
     fn authorize(
@@ -184,7 +184,10 @@ impl<W> Replica<W> {
     ) -> Result<Request, Refusal> {
         let call = request.call();
         if self.raft.role() == RaftRole::Leader && (call.is_change() || call.needs == Right::Work) {
-            connection.into_iter().chain(caller).try_for_each(|id| self.check_writer(id))?;
+            connection
+                .into_iter()
+                .chain(caller)
+                .try_for_each(|id| self.check_credential_at_log_end(id))?;
         }
         let nodes = connection.into_iter().chain(caller).filter_map(TokenId::node);
         if let Some(node) = { nodes }.find(|node| self.raft.configuration().was_removed(*node)) {
@@ -243,7 +246,7 @@ impl<W> Replica<W> {
     }
 
     /// Checks, as leader, that a credential is valid at the end of the log.
-    fn check_writer(&self, id: TokenId) -> Result<(), Refusal> {
+    fn check_credential_at_log_end(&self, id: TokenId) -> Result<(), Refusal> {
         if id.node().is_some() {
             return Ok(());
         }
@@ -262,7 +265,7 @@ impl<W> Replica<W> {
                 "the leader does not know this token: it is either very new or revoked",
             ));
         }
-        self.check_applied(id)?;
+        self.check_applied_credential(id)?;
         let is_pending = |(term, index): &(Term, Index)| {
             *term == self.raft.term() && *index > self.machine.applied_index()
         };
@@ -273,10 +276,15 @@ impl<W> Replica<W> {
     }
 
     /// Checks a credential against the applied state.
-    fn check_applied(&self, id: TokenId) -> Result<(), Refusal> {
+    fn check_applied_credential(&self, id: TokenId) -> Result<(), Refusal> {
         let keys = self.machine.keys();
         let fault = match keys.get(&id) {
-            Some(token) if token.new.expires_ms.is_some_and(|at| at <= self.majority_wall()) => {
+            Some(token)
+                if token
+                    .new
+                    .expires_ms
+                    .is_some_and(|at| at <= self.majority_corrected_wall_time()) =>
+            {
                 "the token has expired: create a new one with `raftq token add`"
             }
             None if id.is_token() => "the token was revoked",
@@ -307,52 +315,57 @@ impl<W> Replica<W> {
                 } else if is_free {
                     Ok(request)
                 } else {
-                    self.check_worker(owner, &new.worker).map(|()| request)
+                    self.check_worker_ownership(owner, &new.worker).map(|()| request)
                 }
             }
             Request::Heartbeat { ref worker, .. } | Request::Reserve { ref worker, .. } => {
-                self.check_worker(owner, worker).map(|()| request)
+                self.check_worker_ownership(owner, worker).map(|()| request)
             }
             Request::ReleaseJobs(ref release) => {
-                self.check_worker(owner, &release.worker).map(|()| request)
+                self.check_worker_ownership(owner, &release.worker).map(|()| request)
             }
             Request::UpdateJobStatus(update) => {
-                Ok(Request::UpdateJobStatus(self.restrict_report(owner, update)?))
+                Ok(Request::UpdateJobStatus(self.clear_foreign_report_fence(owner, update)?))
             }
             Request::BatchUpdateJobStatus(updates) => {
-                let own = updates.into_iter().map(|update| self.restrict_report(owner, update));
+                let own = updates
+                    .into_iter()
+                    .map(|update| self.clear_foreign_report_fence(owner, update));
                 Ok(Request::BatchUpdateJobStatus(own.collect::<Result<_, _>>()?))
             }
             Request::ReportAttempts(mut reports) => {
                 for report in &mut reports {
                     let update = &mut report.update;
-                    update.fence = self.restrict_fence(owner, update.job, update.fence)?;
+                    update.fence = self.clear_fence_if_foreign(owner, update.job, update.fence)?;
                 }
                 Ok(Request::ReportAttempts(reports))
             }
             Request::NoteAttempt(mut note) => {
-                note.fence = self.restrict_fence(owner, note.job, note.fence)?;
+                note.fence = self.clear_fence_if_foreign(owner, note.job, note.fence)?;
                 Ok(Request::NoteAttempt(note))
             }
             Request::WriteCheckpoint(mut write) => {
-                write.fence = self.restrict_fence(owner, write.job, write.fence)?;
+                write.fence = self.clear_fence_if_foreign(owner, write.job, write.fence)?;
                 Ok(Request::WriteCheckpoint(write))
             }
             Request::ReadCheckpoints { id, fence: Some(fence), name } => {
-                let fence = Some(self.restrict_fence(owner, id, fence)?);
+                let fence = Some(self.clear_fence_if_foreign(owner, id, fence)?);
                 Ok(Request::ReadCheckpoints { id, fence, name })
             }
             Request::ReportProgress(mut report) => {
-                report.fence = self.restrict_fence(owner, report.job, report.fence)?;
+                report.fence = self.clear_fence_if_foreign(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))
             }
             Request::ReadInputs(mut read) => {
-                read.fence =
-                    read.fence.map(|it| self.restrict_fence(owner, read.id, it)).transpose()?;
+                read.fence = read
+                    .fence
+                    .map(|it| self.clear_fence_if_foreign(owner, read.id, it))
+                    .transpose()?;
                 Ok(Request::ReadInputs(read))
             }
             Request::ExtendAttempt(mut extension) => {
-                extension.fence = self.restrict_fence(owner, extension.job, extension.fence)?;
+                extension.fence =
+                    self.clear_fence_if_foreign(owner, extension.job, extension.fence)?;
                 Ok(Request::ExtendAttempt(extension))
             }
             request => Ok(request),
@@ -367,7 +380,7 @@ impl<W> Replica<W> {
     }
 
     /// Checks that a worker belongs to the owner. An unknown worker passes the check.
-    fn check_worker(&self, owner: Owner, worker: &WorkerId) -> Result<(), Refusal> {
+    fn check_worker_ownership(&self, owner: Owner, worker: &WorkerId) -> Result<(), Refusal> {
         if self.machine.worker(worker).is_none() || self.owns(owner, worker) {
             return Ok(());
         }
@@ -384,12 +397,21 @@ impl<W> Replica<W> {
 
     /// Clears a report's fence if the attempt belongs to another owner. The report is then rejected
     /// as stale.
-    fn restrict_report(&self, owner: Owner, update: StatusUpdate) -> Result<StatusUpdate, Refusal> {
-        let fence = self.restrict_fence(owner, update.job, update.fence)?;
+    fn clear_foreign_report_fence(
+        &self,
+        owner: Owner,
+        update: StatusUpdate,
+    ) -> Result<StatusUpdate, Refusal> {
+        let fence = self.clear_fence_if_foreign(owner, update.job, update.fence)?;
         Ok(StatusUpdate { fence, ..update })
     }
 
-    fn restrict_fence(&self, owner: Owner, job: JobId, fence: Fence) -> Result<Fence, Refusal> {
+    fn clear_fence_if_foreign(
+        &self,
+        owner: Owner,
+        job: JobId,
+        fence: Fence,
+    ) -> Result<Fence, Refusal> {
         // A follower may have delivered the job before this leader applied the assignment.
         if fence >= Fence::new(self.machine.applied_index().next(), 0) {
             return Err(retryable_error(

@@ -25,12 +25,12 @@ pub(in crate::replica) struct CycleSearchBudget {
 }
 
 /// Returns the job's batch if submitting the job needs a cycle search.
-pub(in crate::replica) fn searched_batch(job: &NewJob) -> Option<JobId> {
+pub(in crate::replica) fn batch_needing_cycle_search(job: &NewJob) -> Option<JobId> {
     let options = job.options.as_deref()?;
     options.batch.filter(|_| !options.after.is_empty())
 }
 
-pub(in crate::replica) fn join_budget_rejection(mut batches: Vec<JobId>) -> Refusal {
+pub(in crate::replica) fn cycle_search_rejection(mut batches: Vec<JobId>) -> Refusal {
     batches.sort_unstable();
     batches.dedup();
     Refusal::invalid(format!(
@@ -43,8 +43,11 @@ pub(in crate::replica) fn join_budget_rejection(mut batches: Vec<JobId>) -> Refu
 impl<W> Replica<W> {
     /// Rejects a submit if this turn's search budget is used up. Each batch is charged to the
     /// budget once, and the first batch is always accepted.
-    pub(in crate::replica) fn check_join_budget(&mut self, job: &NewJob) -> Option<Refusal> {
-        let batch = searched_batch(job)
+    pub(in crate::replica) fn charge_cycle_search_budget(
+        &mut self,
+        job: &NewJob,
+    ) -> Option<Refusal> {
+        let batch = batch_needing_cycle_search(job)
             .filter(|batch| !self.step.cycle_searches.batches.contains(batch))?;
         if self.step.cycle_searches.visits == 0
             && let Some(first) = self.step.cycle_searches.batches.first()

@@ -109,7 +109,7 @@ impl DiskRoom {
     }
 
     /// Estimates a peer's room, which it reported when the leader's usage was `then`.
-    pub(super) fn adjusted_since(self, then: Usage, now: Usage) -> Self {
+    pub(super) fn adjusted_for_usage_change(self, then: Usage, now: Usage) -> Self {
         let written = now.written_since(then);
         Self {
             free_bytes: self.free_bytes.saturating_sub(written),
@@ -183,7 +183,7 @@ impl OwnDisk {
         })
     }
 
-    fn update_floors(&mut self, usage: Usage) {
+    fn update_low_space_baselines(&mut self, usage: Usage) {
         let Some(room) = self.room(usage) else { return };
         let floor = |former: Option<Usage>, needed: u64| {
             (room.free_bytes < needed + self.segment_bytes).then(|| former.unwrap_or(usage))
@@ -198,11 +198,11 @@ impl OwnDisk {
     }
 
     /// Returns how many bytes the queue must lose for a node to be a segment clear of a shortage.
-    pub(super) fn deficit(&self, room: &DiskRoom) -> u64 {
+    pub(super) fn queue_bytes_to_free(&self, room: &DiskRoom) -> u64 {
         room.missing_bytes(self.segment_bytes)
     }
 
-    fn is_tight(&self, room: &DiskRoom) -> bool {
+    fn is_near_shortage(&self, room: &DiskRoom) -> bool {
         room.missing_bytes(TIGHT_SEGMENTS * self.segment_bytes) > 0
     }
 }
@@ -237,7 +237,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether this node expects to gain space without losing any job.
-    pub(in crate::replica) fn is_reclaiming(&self) -> bool {
+    pub(in crate::replica) fn is_reclaiming_space(&self) -> bool {
         let is_recent = |at: Ticks| self.now.0 - at.0 < RECLAIM_TICKS;
         self.is_writing_snapshot() || self.capacity.disk.reclaimed_at.is_some_and(is_recent)
     }
@@ -249,18 +249,18 @@ impl<W> Replica<W> {
 
     /// Returns whether completed jobs would be purged unless this node gains space.
     pub(crate) fn needs_disk_space(&self) -> bool {
-        self.disk_room().is_some_and(|room| self.capacity.disk.deficit(&room) > 0)
+        self.disk_room().is_some_and(|room| self.capacity.disk.queue_bytes_to_free(&room) > 0)
     }
 
     /// Notes the thresholds that this node has crossed.
     pub(in crate::replica) fn track_disk_thresholds(&mut self) {
         let usage = self.disk_usage();
         let disk = &mut self.capacity.disk;
-        disk.update_floors(usage);
-        let is_tight = disk.room(usage).is_some_and(|room| disk.is_tight(&room));
+        disk.update_low_space_baselines(usage);
+        let is_tight = disk.room(usage).is_some_and(|room| disk.is_near_shortage(&room));
         if is_tight != disk.reclaimed_at.is_some() {
             disk.reclaimed_at = is_tight.then_some(self.now);
-            self.drop_files_in_use();
+            self.drop_images_if_disk_tight();
         }
     }
 
@@ -271,11 +271,11 @@ impl<W> Replica<W> {
             space.half_written_bytes = 0;
         }
         disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
-        self.drop_files_in_use();
+        self.drop_images_if_disk_tight();
     }
 
     /// If space is tight, drops the old images of the queue, which keep deleted files open.
-    fn drop_files_in_use(&mut self) {
+    fn drop_images_if_disk_tight(&mut self) {
         if self.capacity.disk.reclaimed_at.is_some() {
             self.drop_old_images();
             self.request_cleanup();
@@ -297,7 +297,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether a snapshot of the current queue would fit.
-    pub(in crate::replica) fn fits_on_disk(&self) -> bool {
+    pub(in crate::replica) fn snapshot_fits_on_disk(&self) -> bool {
         self.disk_room().is_none_or(|room| room.snapshot_bytes <= room.free_bytes)
     }
 
@@ -324,7 +324,7 @@ mod tests {
     fn disk(free_bytes: u64, half_written_bytes: u64, queue: u64) -> OwnDisk {
         let space = DiskSpace { total_bytes: 100 * GIB, free_bytes, half_written_bytes };
         let mut disk = OwnDisk { sample: Some((space, usage(0, queue))), ..OwnDisk::default() };
-        disk.update_floors(usage(0, queue));
+        disk.update_low_space_baselines(usage(0, queue));
         disk
     }
 
@@ -359,7 +359,7 @@ mod tests {
             let disk = OwnDisk { lacks_inodes: true, ..disk };
             let room = disk.room(usage(0, MIB)).unwrap();
             assert!(room.is_short() && !disk.is_full(&room));
-            assert_eq!(disk.deficit(&room), 0);
+            assert_eq!(disk.queue_bytes_to_free(&room), 0);
         }
     }
 
@@ -368,7 +368,7 @@ mod tests {
         let (mut disk, mut stored) = (disk(500 * MIB, 0, 0), 0);
         while disk.room(usage(stored, stored)).unwrap().output_bytes >= MIB {
             stored += MIB;
-            disk.update_floors(usage(stored, stored));
+            disk.update_low_space_baselines(usage(stored, stored));
         }
         let room = disk.room(usage(stored, stored)).unwrap();
         assert!((4 * MIB..16 * MIB).contains(&(room.free_bytes - room.snapshot_bytes)), "{room:?}");

@@ -22,9 +22,9 @@ impl<W> Replica<W> {
             return self.disk_room();
         }
         match self.health.report_of(id, self.now) {
-            Some(report) => {
-                Some(report.condition.disk?.adjusted_since(report.usage, self.disk_usage()))
-            }
+            Some(report) => Some(
+                report.condition.disk?.adjusted_for_usage_change(report.usage, self.disk_usage()),
+            ),
             // An older node reports only that it is short. Its queue must be able to drain.
             None => self.capacity.older_full_disks.contains(id, self.now).then(|| DiskRoom {
                 reserve_bytes: self.capacity.disk.segment_bytes,
@@ -44,13 +44,16 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
-    pub(in crate::replica) fn is_majority(&self, is_fit: impl Fn(NodeId) -> bool) -> bool {
+    pub(in crate::replica) fn has_current_majority_where(
+        &self,
+        is_fit: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let fit = self.voter_ids().filter(|id| self.is_keeping_up(*id) && is_fit(*id));
         fit.count() >= majority(self.voter_ids().count())
     }
 
     /// Returns the smallest `cost` that no voter of some majority exceeds.
-    fn majority_cost(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
+    fn cheapest_majority_cost(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
         let mut costs: Vec<u64> =
             self.voter_ids().filter(|id| self.is_keeping_up(*id)).map(cost).collect();
         costs.sort_unstable();
@@ -58,18 +61,18 @@ impl<W> Replica<W> {
     }
 
     /// Returns a node whose full disk stops submits, if any.
-    pub(in crate::replica) fn blocking_disk(&self) -> Option<NodeId> {
+    pub(in crate::replica) fn node_blocking_submits(&self) -> Option<NodeId> {
         if self.is_disk_short() {
             return Some(self.raft.id());
         }
         let short = self.voter_ids().find(|id| self.is_short_of_disk(*id))?;
-        let is_spare = self.is_majority(|id| !self.is_short_of_disk(id));
+        let is_spare = self.has_current_majority_where(|id| !self.is_short_of_disk(id));
         (!is_spare || is_planted(Bug::ShortageOfOneStopsAll)).then_some(short)
     }
 
     /// Rejects a submit unless this node and a majority have room.
     pub(super) fn disk_rejection(&self) -> Option<Refusal> {
-        let id = self.blocking_disk()?;
+        let id = self.node_blocking_submits()?;
         let what = match self.disk_room_of(id).is_some_and(|room| room.lacks_inodes) {
             true => "is nearly full of files: free some inodes there",
             false => {
@@ -90,20 +93,23 @@ impl<W> Replica<W> {
     /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
     /// is still deleting its own files needs none, and a lone leader hands over instead.
     pub(super) fn bytes_to_purge(&self) -> u64 {
-        let deficit =
-            |id| self.disk_room_of(id).map_or(0, |room| self.capacity.disk.deficit(&room));
+        let deficit = |id| {
+            self.disk_room_of(id).map_or(0, |room| self.capacity.disk.queue_bytes_to_free(&room))
+        };
         if self.voter_ids().all(|id| deficit(id) == 0) {
             return 0;
         }
-        match self.majority_cost(|id| if self.is_reclaiming_on(id) { 0 } else { deficit(id) }) {
+        match self.cheapest_majority_cost(|id| {
+            if self.is_node_reclaiming_space(id) { 0 } else { deficit(id) }
+        }) {
             0 => 0,
             bytes => bytes.saturating_add(self.machine.bytes() / PURGE_DIVISOR),
         }
     }
 
-    fn is_reclaiming_on(&self, id: NodeId) -> bool {
+    fn is_node_reclaiming_space(&self, id: NodeId) -> bool {
         match id == self.raft.id() {
-            true => self.is_reclaiming(),
+            true => self.is_reclaiming_space(),
             false => self.disk_room_of(id).is_some_and(|room| room.is_reclaiming),
         }
     }
@@ -111,7 +117,7 @@ impl<W> Replica<W> {
     /// Returns whether a node could lead without rejecting submits or purging jobs.
     pub(in crate::replica) fn has_ample_room(&self, id: NodeId) -> bool {
         self.disk_room_of(id)
-            .is_none_or(|it| !it.lacks_inodes && self.capacity.disk.deficit(&it) == 0)
+            .is_none_or(|it| !it.lacks_inodes && self.capacity.disk.queue_bytes_to_free(&it) == 0)
     }
 
     fn output_room(&self, id: NodeId) -> u64 {
@@ -120,12 +126,13 @@ impl<W> Replica<W> {
 
     /// Returns how much output this node and a majority can store.
     fn quorum_output_room(&self) -> u64 {
-        let of_majority = u64::MAX - self.majority_cost(|id| u64::MAX - self.output_room(id));
+        let of_majority =
+            u64::MAX - self.cheapest_majority_cost(|id| u64::MAX - self.output_room(id));
         of_majority.min(self.output_room(self.raft.id()))
     }
 
     /// Returns whether there is room for the largest outputs of all attempts, and of `more`.
-    pub(in crate::replica) fn has_room_for_any_outputs(&self, more: usize) -> bool {
+    pub(in crate::replica) fn has_room_for_max_outputs(&self, more: usize) -> bool {
         let proposed = self.leader.as_ref().map_or(0, |leader| leader.assignments.len());
         let attempts = self.machine.counts().running + (proposed + more) as u64;
         let bytes = attempts.saturating_mul(KEEP_OUTPUT_BYTES_MAX as u64);
@@ -135,16 +142,16 @@ impl<W> Replica<W> {
 
     /// Returns how many of these jobs may start, if every attempt may produce all the output that
     /// its job keeps. Counts those jobs as started.
-    pub(in crate::replica) fn admit_outputs(&mut self, pairs: &[Pair]) -> usize {
+    pub(in crate::replica) fn admit_jobs_by_output_room(&mut self, pairs: &[Pair]) -> usize {
         let bound = self.leader.as_mut().and_then(|leader| leader.output_bytes_bound.take());
-        if self.has_room_for_any_outputs(pairs.len()) {
+        if self.has_room_for_max_outputs(pairs.len()) {
             return pairs.len();
         }
         let room = self.quorum_output_room();
         let wanted: u64 = pairs.iter().map(|pair| self.output_limit(pair.job)).sum();
         // The bound includes finished attempts. Only when it is in the way are all counted again.
         let mut bytes =
-            bound.filter(|it| it + wanted <= room).unwrap_or_else(|| self.output_limits());
+            bound.filter(|it| it + wanted <= room).unwrap_or_else(|| self.total_output_limit());
         let fits = |pair: &&Pair| {
             bytes += self.output_limit(pair.job);
             bytes <= room
@@ -155,7 +162,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns the total output that the running and the proposed attempts may keep.
-    fn output_limits(&self) -> u64 {
+    fn total_output_limit(&self) -> u64 {
         let running = self.machine.workers().flat_map(|worker| worker.running.values().copied());
         let proposed = self.leader.iter().flat_map(|leader| leader.assignments.pairs());
         running.chain(proposed.map(|pair| pair.job)).map(|id| self.output_limit(id)).sum()
@@ -172,7 +179,7 @@ impl<W> Replica<W> {
         let members = self.raft.configuration().members().map(|member| member.id);
         let changes: Vec<_> = members
             .filter(|id| *id != self.raft.id())
-            .filter(|id| self.should_pause(*id) != self.raft.is_replication_paused(*id))
+            .filter(|id| self.should_pause_follower(*id) != self.raft.is_replication_paused(*id))
             .collect();
         for id in changes {
             self.raft.pause_replication(id, !self.raft.is_replication_paused(id));
@@ -191,18 +198,18 @@ impl<W> Replica<W> {
             let fits = |bytes: u64| bytes + self.capacity.disk.segment_bytes <= bytes_max;
             if fits(self.machine.bytes())
                 && !self.is_writing_snapshot()
-                && !(fits(self.snapshot_bytes()) && self.raft.replace_log_of(id))
+                && !(fits(self.snapshot_bytes()) && self.raft.force_snapshot_to(id))
             {
                 self.request_snapshot(false);
             }
         }
     }
 
-    fn should_pause(&self, id: NodeId) -> bool {
+    fn should_pause_follower(&self, id: NodeId) -> bool {
         let Some(room) = self.disk_room_of(id).filter(DiskRoom::is_short) else { return false };
         match self.raft.is_replication_paused(id) {
-            true => self.is_majority(|other| other != id),
-            false => self.capacity.disk.is_full(&room) && self.blocking_disk().is_none(),
+            true => self.has_current_majority_where(|other| other != id),
+            false => self.capacity.disk.is_full(&room) && self.node_blocking_submits().is_none(),
         }
     }
 }

@@ -132,7 +132,7 @@ impl<W> Replica<W> {
             return;
         }
         let segment_bytes = self.capacity.disk.segment_bytes;
-        let least = match self.are_outputs_blocked() {
+        let least = match self.jobs_await_output_room() {
             true => segment_bytes / FINISHED_SEGMENT_DIVISOR,
             false => segment_bytes * FINISHED_SEGMENTS_KEPT,
         };
@@ -141,7 +141,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether a job has just had to wait, because the disks had no room for its output.
-    pub(in crate::replica) fn are_outputs_blocked(&self) -> bool {
+    pub(in crate::replica) fn jobs_await_output_room(&self) -> bool {
         let blocked_at = self.leader.as_ref().and_then(|leader| leader.output_blocked_at);
         blocked_at.is_some_and(|at| self.now.0 - at.0 < CLOCK_TICKS)
     }

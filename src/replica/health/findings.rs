@@ -38,8 +38,8 @@ impl<W> Replica<W> {
                 || disk.iter().flatten().any(|it| it.is_problem);
             let others = [
                 self.low_memory_finding(id),
-                self.wrong_clock_finding(id),
-                self.outdated_address(member),
+                self.node_clock_skew_finding(id),
+                self.outdated_address_finding(member),
                 self.lag_finding(member).filter(|_| !is_explained),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
@@ -48,7 +48,7 @@ impl<W> Replica<W> {
         if self.leader.is_some() {
             let others = [
                 self.clock_disagreement_finding(),
-                self.wrong_time_finding(),
+                self.cluster_time_skew_finding(),
                 self.full_queue_finding(),
                 self.saturation_finding(),
             ];
@@ -75,20 +75,20 @@ impl<W> Replica<W> {
             let cause =
                 format!("Node {id} is {} behind the leader.", format_rounded(lag_ticks * TICK_MS));
             let remedy = "If it does not catch up, check its disk and its network.";
-            let is_problem = self.has_lagged_without_spare(id);
+            let is_problem = self.is_critical_voter_lagging(id);
             Finding { is_problem, ..Finding::warning(kinds::LAGGING, Some(id), cause, remedy) }
         })
     }
 
     /// Returns whether a running voter has lagged for long, and no other voter may fail.
-    fn has_lagged_without_spare(&self, id: NodeId) -> bool {
+    fn is_critical_voter_lagging(&self, id: NodeId) -> bool {
         let since = self.health.lagging_since.get(&id);
         since.is_some_and(|at| self.now.0 - at.0 >= LAGGING_TICKS_MAX)
             && self.voters_in_sync().count() <= majority(self.raft.configuration().voters.len())
     }
 
     /// This is only a warning, because the node still votes and receives entries.
-    fn outdated_address(&self, member: Member<'_>) -> Option<Finding> {
+    fn outdated_address_finding(&self, member: Member<'_>) -> Option<Finding> {
         let (id, recorded, reached) = (member.id, member.addr, self.fallback_address(member)?);
         let cause = format!(
             "Node {id} did not respond at its recorded address {recorded}, but at {reached}. \
@@ -101,17 +101,17 @@ impl<W> Replica<W> {
 
     fn full_disk_finding(&self, id: NodeId) -> Option<Finding> {
         let room = self.disk_room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
-        let is_blocking_outputs = self.are_outputs_blocked() && id == self.raft.id();
+        let is_blocking_outputs = self.jobs_await_output_room() && id == self.raft.id();
         if !room.is_short() {
             let cause = "Fewer jobs run at once, because the disks could not store all the output \
                          that they may keep.";
             let remedy = "Free or add disk space, or lower --keep-output.";
             let warning = || Finding::warning(kinds::DISK_LOW, None, cause.into(), remedy);
-            return (is_blocking_outputs && self.blocking_disk().is_none()).then(warning);
+            return (is_blocking_outputs && self.node_blocking_submits().is_none()).then(warning);
         }
-        let effect = match self.blocking_disk() {
+        let effect = match self.node_blocking_submits() {
             _ if self.leader.is_none() => "",
-            Some(_) if self.are_outputs_blocked() => {
+            Some(_) if self.jobs_await_output_room() => {
                 " Submits are rejected, crons wait, and pending jobs start late or not at all."
             }
             Some(_) => " Submits are rejected, and crons wait.",
@@ -176,7 +176,7 @@ impl<W> Replica<W> {
         })
     }
 
-    fn wrong_clock_finding(&self, id: NodeId) -> Option<Finding> {
+    fn node_clock_skew_finding(&self, id: NodeId) -> Option<Finding> {
         let clock =
             if id == self.raft.id() { self.wall } else { self.clock.peer_clock(id, self.now)? };
         let error_ms = self.clock_error_ms(clock);
@@ -201,7 +201,7 @@ impl<W> Replica<W> {
         })
     }
 
-    fn wrong_time_finding(&self) -> Option<Finding> {
+    fn cluster_time_skew_finding(&self) -> Option<Finding> {
         let error_ms = self.clock_error_ms(self.wall_time());
         if error_ms == 0 || !self.raft.own_term_applied() {
             return None;

@@ -59,10 +59,10 @@ impl<W> Replica<W> {
 
     /// Records that a part of a message arrived at the time `at`. Call this before a turn.
     pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks) {
-        self.raft.record_arrival(from, at, self.now);
+        self.raft.record_partial_message(from, at, self.now);
     }
 
-    pub(super) fn track_progress(&mut self) {
+    pub(super) fn track_commits_and_elections(&mut self) {
         let (raft, links) = (&self.raft, &mut self.health.links);
         let commit_index = raft.commit_index();
         let waiting = links.uncommitted.filter(|(index, _)| *index == commit_index);
@@ -79,13 +79,13 @@ impl<W> Replica<W> {
     /// Notes since when a link has been broken. This is part of the periodic check.
     pub(super) fn track_links(&mut self) {
         let since = self.health.links.broken_since.unwrap_or(self.now);
-        let is_broken = !self.broken_links(&self.current_voters()).is_empty();
+        let is_broken = !self.broken_links(&self.caught_up_voters()).is_empty();
         self.health.links.broken_since = is_broken.then_some(since);
     }
 
-    /// Returns what this node reports about its links. The caller of [`Self::take_condition`] adds
-    /// the bytes that are arriving, and the round trips.
-    pub(super) fn own_links(&self) -> Links {
+    /// Returns what this node reports about its links. The caller of
+    /// [`Self::take_condition_report`] adds the bytes that are arriving, and the round trips.
+    pub(super) fn own_link_report(&self) -> Links {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         Links {
             unheard: voters.filter(|id| self.has_stopped_reporting(*id)).collect(),
@@ -105,7 +105,7 @@ impl<W> Replica<W> {
             && self.raft.configuration().level.max(self.announced_level(id)) >= Level::RESILIENCE
     }
 
-    pub(super) fn receive_links(&mut self, from: NodeId, condition: &Condition) {
+    pub(super) fn receive_link_report(&mut self, from: NodeId, condition: &Condition) {
         let Some(links) = &condition.links else { return };
         let partial = links.partial_bytes.iter().find(|(sender, _)| *sender == self.raft.id());
         let intake = ReceiveReport {
@@ -114,7 +114,7 @@ impl<W> Replica<W> {
             snapshot_bytes: links.snapshot_bytes,
             is_writing: condition.writing_ms > 0,
         };
-        self.raft.record_intake(from, intake);
+        self.raft.record_receive_report(from, intake);
         // Every node passes a resignation on, because the next leader may not hear that node.
         let known = self.health.links.resignation.map(|(known, _)| known.term);
         if let Some(resignation) = links.resignation.filter(|it| Some(it.term) > known) {
@@ -177,7 +177,7 @@ impl<W> Replica<W> {
         findings.extend(self.frequent_elections_finding());
         findings.extend(self.slow_link_finding());
         if self.health.links.broken_since.is_some_and(|at| self.now.0 - at.0 >= BROKEN_TICKS_MIN) {
-            let voters = self.current_voters();
+            let voters = self.caught_up_voters();
             let broken = self.broken_links(&voters);
             findings.extend(voters.iter().filter_map(|from| links_down_finding(*from, &broken)));
         }

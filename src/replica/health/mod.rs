@@ -69,7 +69,7 @@ impl<W> Replica<W> {
         if self.is_voter(from) {
             self.clock.read(from, condition.wall_ms, self.now);
         }
-        self.receive_links(from, &condition);
+        self.receive_link_report(from, &condition);
         let was_unheard = self.is_voter(from) && self.has_stopped_reporting(from);
         let report = Report { condition, received_at: self.now, usage: self.disk_usage() };
         self.health.reports.insert(from, report);
@@ -92,25 +92,25 @@ impl<W> Replica<W> {
     }
 
     /// Returns a report that the caller must send to all members.
-    pub(crate) fn take_condition(&mut self) -> Option<Condition> {
+    pub(crate) fn take_condition_report(&mut self) -> Option<Condition> {
         self.health.outgoing.take()
     }
 
-    /// Prepares a report for [`Self::take_condition`].
+    /// Prepares a report for [`Self::take_condition_report`].
     pub(crate) fn report_condition(&mut self) {
         self.health.outgoing = Some(self.own_condition());
     }
 
     fn own_condition(&self) -> Condition {
-        let is_reclaiming = self.is_reclaiming();
+        let is_reclaiming = self.is_reclaiming_space();
         let handover = self.health.handover.as_ref();
         let handover = handover.filter(|(_, at)| self.now.0 - at.0 <= REPORT_TICKS_MAX);
         Condition {
-            links: Some(self.own_links()),
+            links: Some(self.own_link_report()),
             handover: handover.map(|(handover, _)| handover.clone()),
             wall_ms: self.wall,
-            sync_ms: self.raft.sync_ticks() * TICK_MS,
-            writing_ms: self.raft.writing_ticks() * TICK_MS,
+            sync_ms: self.raft.min_recent_sync_ticks() * TICK_MS,
+            writing_ms: self.raft.current_write_ticks() * TICK_MS,
             is_short_of_memory: self.is_short(),
             disk: self.disk_room().map(|room| DiskRoom { is_reclaiming, ..room }),
         }
@@ -126,7 +126,7 @@ impl<W> Replica<W> {
     /// Runs the periodic check. A change of the disk's state is reported at once.
     pub(super) fn check_health(&mut self) {
         self.track_disk_thresholds();
-        self.track_progress();
+        self.track_commits_and_elections();
         let room = self.disk_room();
         let levels =
             room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
@@ -140,7 +140,7 @@ impl<W> Replica<W> {
             self.health.reports.retain(|_, it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX);
             self.track_links();
             self.track_lags();
-            self.confirm_clock();
+            self.refresh_log_clock();
             self.release_entries();
             self.request_cleanup();
             self.snapshot_paused_followers();
@@ -194,9 +194,9 @@ impl<W> Replica<W> {
     /// leader applies an entry only once its own disk has it, so that disk delays every request.
     fn transfer_if_unfit(&mut self) {
         let Some(leader) = &self.leader else { return };
-        let sync_ms = self.raft.sync_ticks() * TICK_MS;
+        let sync_ms = self.raft.min_recent_sync_ticks() * TICK_MS;
         let is_slow = sync_ms >= SLOW_SYNC_MS;
-        let is_full = self.is_disk_short() && !self.is_reclaiming();
+        let is_full = self.is_disk_short() && !self.is_reclaiming_space();
         let has_tried = leader.handed_over_at.is_some_and(|at| self.now.0 - at.0 < HAND_OVER_TICKS);
         if !is_slow && !is_full || has_tried {
             return;
@@ -211,7 +211,7 @@ impl<W> Replica<W> {
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };
         let successor = self.raft.successor(is_better).filter(|id| is_better(*id));
-        if let Some(to) = successor.filter(|_| self.is_majority(is_better))
+        if let Some(to) = successor.filter(|_| self.has_current_majority_where(is_better))
             && self.raft.transfer(Some(to)).is_ok()
             && let Some(leader) = &mut self.leader
         {

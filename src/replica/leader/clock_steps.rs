@@ -53,11 +53,12 @@ impl<W> Replica<W> {
 
     /// Returns the wall time that an entry proposed now would get.
     pub(crate) fn wall_time(&self) -> Millis {
-        let offset_ms = self.pending_offset().unwrap_or(self.machine.calendar().offset_ms());
+        let offset_ms =
+            self.unapplied_clock_offset().unwrap_or(self.machine.calendar().offset_ms());
         Millis(self.log_time().0.saturating_add_signed(offset_ms))
     }
 
-    fn pending_offset(&self) -> Option<i64> {
+    fn unapplied_clock_offset(&self) -> Option<i64> {
         let (index, offset_ms) = self.leader.as_ref()?.clock_steps.proposed?;
         (index > self.machine.applied_index()).then_some(offset_ms)
     }
@@ -73,14 +74,14 @@ impl<W> Replica<W> {
     }
 
     /// Returns this node's clock, corrected if a majority contradicts it.
-    pub(in crate::replica) fn majority_wall(&self) -> Millis {
+    pub(in crate::replica) fn majority_corrected_wall_time(&self) -> Millis {
         Millis(self.wall.0.saturating_add_signed(self.own_clock_error_ms().saturating_neg()))
     }
 
     /// Tells the log clock the offset, once this node has applied every entry that may change it.
     pub(in crate::replica) fn update_clock_offset(&mut self) {
         let is_current = match self.raft.role() {
-            Role::Leader => !self.raft.has_unapplied_history(),
+            Role::Leader => !self.raft.has_unapplied_earlier_terms(),
             Role::Follower | Role::PreCandidate | Role::Candidate => self.readiness.is_ready(),
         };
         self.clock.set_offset(match is_current {
@@ -91,11 +92,11 @@ impl<W> Replica<W> {
     }
 
     /// Keeps the log clock current without writing an entry. Called once a second.
-    pub(in crate::replica) fn confirm_clock(&mut self) {
+    pub(in crate::replica) fn refresh_log_clock(&mut self) {
         if self.leader.is_some() {
             self.clock.stamp(self.wall, self.now, self.voter_count());
         }
-        self.clock.confirm(self.wall, self.now, self.voter_count());
+        self.clock.remember_time_if_agreed(self.wall, self.now, self.voter_count());
     }
 
     /// Returns the timestamp for a new entry, and a command that must precede the entry, if any.
@@ -125,7 +126,7 @@ impl<W> Replica<W> {
 
     /// Proposes a new offset once a majority of the clocks has contradicted wall time long enough.
     pub(super) fn propose_clock_offset(&mut self) {
-        if self.machine.level() < Level::RESILIENCE || self.pending_offset().is_some() {
+        if self.machine.level() < Level::RESILIENCE || self.unapplied_clock_offset().is_some() {
             return;
         }
         let error_ms = self.clock_error_ms(self.wall_time());
@@ -156,12 +157,14 @@ impl<W> Replica<W> {
 
     /// Corrects some next slots after a step. Returns whether all crons are correct and may fire.
     /// Every leader checks them again, because its predecessor may not have finished.
-    pub(super) fn check_crons(&mut self) -> bool {
+    pub(super) fn correct_crons_after_clock_step(&mut self) -> bool {
         let Some(steps) = self.leader.as_ref().map(|it| &it.clock_steps) else { return false };
-        if self.pending_offset().is_some() || steps.moved_index > self.machine.applied_index() {
+        if self.unapplied_clock_offset().is_some()
+            || steps.moved_index > self.machine.applied_index()
+        {
             return false;
         }
-        let step = self.machine.calendar().stepped_at();
+        let step = self.machine.calendar().last_step_index();
         if steps.checked_step == step {
             return true;
         }
@@ -191,7 +194,7 @@ impl<W> Replica<W> {
         let has_run =
             |slot| cron.last_slot_ms == Some(slot) && cron.last_job == Some(cron.job_id(slot));
         // A slot that was moved back with the clocks is at most slightly later than this time.
-        let reached = self.machine.calendar().reached_before_step_back();
+        let reached = self.machine.calendar().wall_time_before_step_back();
         let reached = reached.filter(|at| from_ms.since(*at) <= TOLERANCE_MS && *at <= now);
         let to_ms = match (cron.last_slot_ms, reached) {
             // The clocks were behind for a while, and the slots that they repeated have fired.

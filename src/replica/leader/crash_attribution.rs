@@ -35,7 +35,7 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
 /// Counts the worker crashes that cost a job an attempt since its last manual retry.
 #[must_use]
 pub fn deaths_of(job: &Job) -> Deaths {
-    job.deaths().fold(Deaths::default(), |deaths, past| {
+    job.crashed_attempts().fold(Deaths::default(), |deaths, past| {
         let lasted_ms = past.ended_ms.0.saturating_sub(past.started_ms.0);
         Deaths { count: deaths.count + 1, longest_ms: deaths.longest_ms.max(lasted_ms) }
     })
@@ -55,7 +55,7 @@ impl<W> Replica<W> {
 
     /// Calls `spare` for the previous incarnation when a worker registers again. Does nothing if
     /// the worker has not crashed: it has stopped its jobs itself, or has kept some.
-    pub(in crate::replica) fn release_previous_non_suspects(
+    pub(in crate::replica) fn release_non_suspects_on_restart(
         &mut self,
         new: &Registration,
         has_kept: bool,

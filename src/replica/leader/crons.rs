@@ -40,7 +40,7 @@ impl<W> Replica<W> {
         if let Some(fault) = cron.fault() {
             return self.reject(waiter, Refusal::invalid(fault));
         }
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if let Some(refusal) = self.level_rejection(cron.level(&placing)) {
             return self.reject(waiter, refusal);
         }
@@ -75,7 +75,7 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let now = self.wall_time();
         // The leader computes the next slot from the applied cron, but an unapplied entry may
         // replace that cron.
@@ -116,7 +116,10 @@ impl<W> Replica<W> {
     pub(super) fn fire_crons(&mut self) {
         let fired = self.leader.as_ref().and_then(|leader| leader.cron_fired_index);
         let is_under_way = fired.is_some_and(|index| self.machine.applied_index() < index);
-        if is_under_way || !self.machine.crons().has_slots() || !self.check_crons() {
+        if is_under_way
+            || !self.machine.crons().has_slots()
+            || !self.correct_crons_after_clock_step()
+        {
             return;
         }
         if is_planted(Bug::CronStuck) && self.raft.term().0 % 2 == 1 {

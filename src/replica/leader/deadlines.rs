@@ -66,7 +66,7 @@ fn elapsed_ms(since: Ticks, now: Ticks) -> u64 {
 impl<W> Replica<W> {
     /// Proposes entries that expire overdue attempts, change leases, and record which workers are
     /// draining.
-    pub(super) fn supervise_workers(&mut self) {
+    pub(super) fn propose_supervision_entries(&mut self) {
         if self.machine.level() < Level::ORDERING
             || self.deadlines.proposed > self.machine.applied_index()
         {

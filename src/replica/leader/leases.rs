@@ -34,7 +34,9 @@ impl LeaseTimers {
     pub(in crate::replica) fn observe(&mut self, machine: &Machine, now: Ticks) {
         let leases = machine.leases();
         if self.timers.len() > 2 * leases.detached_count() {
-            self.timers.retain(|(_, job, index)| machine.detached_by(*job, *index).is_some());
+            self.timers.retain(|(_, job, index)| {
+                machine.attempt_detached_at_index(*job, *index).is_some()
+            });
         }
         let since = std::mem::replace(&mut self.observed, machine.applied_index());
         if leases.detached_count() == 0 {
@@ -51,7 +53,8 @@ impl LeaseTimers {
         let due = self.timers.iter().take_while(|(end, job, _)| {
             if is_planted(Bug::ExpiryByWallClock) { is_over(*job) } else { *end <= now }
         });
-        let due = due.filter(|(_, job, index)| machine.detached_by(*job, *index).is_some());
+        let due =
+            due.filter(|(_, job, index)| machine.attempt_detached_at_index(*job, *index).is_some());
         due.map(|(_, job, index)| (*job, *index)).take(PER_ENTRY_MAX).collect()
     }
 }
@@ -91,7 +94,7 @@ impl PendingLeases {
 impl<W> Replica<W> {
     /// Returns the committed long leases among the attempts in a heartbeat, and the leases that
     /// should grow.
-    pub(in crate::replica) fn leases_of(
+    pub(in crate::replica) fn committed_and_growing_leases(
         &self,
         worker: &Worker,
         held: &[(JobId, Fence)],
@@ -106,7 +109,7 @@ impl<W> Replica<W> {
             let Some(job) = job else { continue };
             let lease = |lease_ms| AttemptLease { fence, lease_ms };
             let age_ms = job.run.as_ref().map_or(0, |run| now.since(self.machine.started_at(run)));
-            let longer = self.machine.longer_lease_ms(job, age_ms).map(lease);
+            let longer = self.machine.lease_ms_if_extension_due(job, age_ms).map(lease);
             let granted = self.machine.leases().get(job.id).map(|it| lease(it.lease_ms));
             leases.extend(longer.filter(|_| is_planted(Bug::LeaseBeforeCommit)).or(granted));
             growing.extend(longer.map(|longer| (job.id, longer)));

@@ -40,7 +40,7 @@ pub(in crate::replica) struct Refills {
 
 impl Refills {
     /// Returns the parts of the reports that affect scheduling.
-    pub(in crate::replica) fn summarize(reports: &[AttemptReport]) -> Vec<StatusUpdate> {
+    pub(in crate::replica) fn scheduling_updates(reports: &[AttemptReport]) -> Vec<StatusUpdate> {
         let summary = |AttemptReport { update, .. }: &AttemptReport| StatusUpdate {
             verdict: Verdict {
                 output: Bytes::new(),

@@ -4,7 +4,9 @@
 use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{Memory, Proposed, may_place, place_with, schedule_with};
+use crate::queue::scheduler::{
+    Memory, Proposed, may_place, place_with_memory, schedule_with_memory,
+};
 use crate::raft::configuration;
 use crate::raft::core::Role;
 use crate::raft::message::{Configuration, EntryKind};
@@ -87,10 +89,10 @@ impl<W> Replica<W> {
             leader.liveness.fresh_window(&self.machine, Ticks(lease_now.0.saturating_add(grace)));
             self.cluster.has_seen_leader = true;
         }
-        self.apply_handover(lease_now);
-        self.complete_configuration();
+        self.inherit_worker_leases(lease_now);
+        self.propose_missing_dir_ids();
         self.raise_level();
-        self.check_members();
+        self.promote_and_readdress_members();
         self.propose_clock_offset();
         self.expire_workers();
         self.schedule_jobs();
@@ -102,7 +104,7 @@ impl<W> Replica<W> {
 
     /// Lets the leases of silent workers continue where the previous leader left them. Otherwise,
     /// frequent elections would keep a dead worker alive.
-    fn apply_handover(&mut self, lease_now: Ticks) {
+    fn inherit_worker_leases(&mut self, lease_now: Ticks) {
         let term = self.leader.as_ref().and_then(|leader| leader.awaited_handover);
         let handover = term.and_then(|term| self.handover_of(term)).cloned();
         if let Some((leader, handover)) = self.leader.as_mut().zip(handover) {
@@ -131,7 +133,7 @@ impl<W> Replica<W> {
     pub(super) fn choose_assignments(&mut self, predicted: Option<&Machine>) -> Vec<Pair> {
         self.with_scheduler(|machine, is_available, proposed, memory| {
             let machine = predicted.unwrap_or(machine);
-            schedule_with(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
+            schedule_with_memory(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
         })
     }
 
@@ -152,7 +154,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn assign(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
-        let fitting = self.admit_outputs(&pairs);
+        let fitting = self.admit_jobs_by_output_room(&pairs);
         if fitting < pairs.len() {
             pairs.truncate(fitting);
             self.leader.as_mut()?.output_blocked_at = Some(self.now);
@@ -167,7 +169,7 @@ impl<W> Replica<W> {
     /// send the submit and the assignment together. Returns no pairs unless every job gets a
     /// worker. Also returns no pairs if an unapplied entry could change the order of jobs or the
     /// set of free workers.
-    pub(in crate::replica) fn place_jobs(&mut self, jobs: &[NewJob]) -> Vec<Pair> {
+    pub(in crate::replica) fn preassign_new_jobs(&mut self, jobs: &[NewJob]) -> Vec<Pair> {
         let Some(leader) = &self.leader else { return Vec::new() };
         let last = self.raft.last_index();
         let is_calm = last == self.machine.applied_index() || last == leader.placed_index;
@@ -178,11 +180,11 @@ impl<W> Replica<W> {
             return Vec::new();
         }
         let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.log_time());
-        if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_any_outputs(jobs.len()) {
+        if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_max_outputs(jobs.len()) {
             return Vec::new();
         }
         self.with_scheduler(|machine, is_available, proposed, memory| {
-            place_with(machine, is_available, proposed, memory, jobs).unwrap_or_default()
+            place_with_memory(machine, is_available, proposed, memory, jobs).unwrap_or_default()
         })
     }
 
@@ -200,7 +202,7 @@ impl<W> Replica<W> {
     }
 
     /// Assigns the jobs that were just proposed.
-    pub(in crate::replica) fn assign_placed(&mut self, pairs: Vec<Pair>) {
+    pub(in crate::replica) fn propose_preassignments(&mut self, pairs: Vec<Pair>) {
         if !pairs.is_empty()
             && let Some(index) = self.assign(pairs)
             && let Some(leader) = &mut self.leader
@@ -250,7 +252,7 @@ impl<W> Replica<W> {
             return;
         }
         (leader.leases_checked_at, leader.idle_at) = (Some(now), None);
-        self.supervise_workers();
+        self.propose_supervision_entries();
         let Some(leader) = &mut self.leader else { return };
         let lost = leader.liveness.lost(&self.machine, lease_now, LOST_MAX, LOST_JOBS_MAX);
         if lost.is_empty() {
@@ -274,7 +276,7 @@ impl<W> Replica<W> {
     /// Picks the target of a leadership transfer. Prefers a follower that has applied most of the
     /// log, because a new leader serves no requests until it has caught up. Avoids a node that has
     /// just resigned, because its links are probably still broken.
-    pub(in crate::replica) fn successor(&self) -> Option<NodeId> {
+    pub(in crate::replica) fn pick_transfer_target(&self) -> Option<NodeId> {
         let least = self.raft.commit_index().0.saturating_sub(SUCCESSOR_LAG_MAX);
         let is_ready = |id| self.cluster.has_applied(id, Index(least)) && !self.has_resigned(id);
         self.raft.successor(is_ready)
@@ -282,14 +284,14 @@ impl<W> Replica<W> {
 
     /// Records each voter's directory id once the leader learns it. Some ids are unknown at
     /// bootstrap.
-    fn complete_configuration(&mut self) {
+    fn propose_missing_dir_ids(&mut self) {
         let known = self.raft.configuration();
         let missing = known.voters.iter().filter(|voter| voter.dir.is_none()).count();
         if missing == 0 {
             return;
         }
         let mut next = known.clone();
-        let learned = self.record_directories(&mut next);
+        let learned = self.fill_missing_dir_ids(&mut next);
         let Some(leader) = &mut self.leader else { return };
         let since = *leader.configured_at.get_or_insert(self.now);
         let waited = self.now.0.saturating_sub(since.0) >= CONFIGURE_TICKS;
@@ -305,7 +307,7 @@ impl<W> Replica<W> {
 
     /// Fills in a configuration's missing directory ids, if this node knows them. Returns the
     /// number added.
-    pub(in crate::replica) fn record_directories(&self, next: &mut Configuration) -> usize {
+    pub(in crate::replica) fn fill_missing_dir_ids(&self, next: &mut Configuration) -> usize {
         let mut learned = 0;
         for voter in next.voters.iter_mut().filter(|voter| voter.dir.is_none()) {
             voter.dir = if voter.id == self.config.raft.id {

@@ -54,7 +54,7 @@ impl Throttle {
         self.limit.filter(|limit| limit.allowance_bytes < 0).map(|limit| limit.voter)
     }
 
-    pub(in crate::replica) fn admit(&mut self, bytes: usize, now: Ticks) {
+    pub(in crate::replica) fn record_admitted_bytes(&mut self, bytes: usize, now: Ticks) {
         if let Some(limit) = &mut self.limit {
             limit.allowance_bytes = limit.allowance_bytes.saturating_sub_unsigned(bytes as u64);
         } else if self.admitted.is_empty(now.0) {

@@ -178,7 +178,7 @@ impl Liveness {
     /// Returns whether a renewal at `now` is periodic, so that its response can be delayed. A
     /// worker renews early to check for withdrawn jobs. Delaying a late renewal could exceed
     /// [`DOUBTED_TICKS`].
-    pub(in crate::replica) fn is_on_schedule(
+    pub(in crate::replica) fn is_periodic_renewal(
         &self,
         worker: &WorkerId,
         incarnation: Incarnation,

@@ -63,7 +63,7 @@ pub(in crate::replica) struct DiscoveredPeers {
 
 /// A periodic timer. The timer fires `first` ticks after the first call, and then every `again`
 /// ticks.
-fn is_due(at: &mut Option<Ticks>, now: Ticks, first: u64, again: u64) -> bool {
+fn poll_periodic_timer(at: &mut Option<Ticks>, now: Ticks, first: u64, again: u64) -> bool {
     let is_due = now >= *at.get_or_insert(Ticks(now.0 + first));
     if is_due {
         *at = Some(Ticks(now.0 + again));
@@ -79,7 +79,7 @@ impl<W> Replica<W> {
             return;
         }
         if let Some(dir) = met.dir {
-            self.record_sender(who, dir);
+            self.record_sender_dir(who, dir);
         }
         // A peer with an older version does not report that it is healing, so the peer can appear
         // to have no cluster. Ignore such a report if the peer belonged to a cluster before and
@@ -99,7 +99,7 @@ impl<W> Replica<W> {
     /// Periodically logs why a node without a cluster does not bootstrap one.
     pub(in crate::replica) fn log_bootstrap_state(&mut self) {
         if self.raft.configuration().voters.is_empty() {
-            if is_due(
+            if poll_periodic_timer(
                 &mut self.cluster.discovered.no_log_warning_at,
                 self.now,
                 NO_LOG_WARNING_TICKS,
@@ -124,18 +124,23 @@ impl<W> Replica<W> {
         if let Some((id, met)) =
             members.max_by_key(|(_, met)| (met.knows_other_dir, met.last_index))
         {
-            if is_due(no_log_warning_at, now, NO_LOG_WARNING_TICKS, NO_LOG_REPEAT_TICKS) {
+            if poll_periodic_timer(
+                no_log_warning_at,
+                now,
+                NO_LOG_WARNING_TICKS,
+                NO_LOG_REPEAT_TICKS,
+            ) {
                 log::warn!("{}", self.no_log_warning(id, &met));
             }
         } else if founding.ticks_left > 0
             && !founding.unheard.is_empty()
-            && is_due(waiting_at, now, WAITING_TICKS, WAITING_TICKS)
+            && poll_periodic_timer(waiting_at, now, WAITING_TICKS, WAITING_TICKS)
         {
-            log::info!("{}", self.waiting_message(&founding));
+            log::info!("{}", self.bootstrap_wait_message(&founding));
         }
     }
 
-    fn waiting_message(&self, founding: &FoundingStatus) -> String {
+    fn bootstrap_wait_message(&self, founding: &FoundingStatus) -> String {
         let unheard: Vec<String> =
             founding.unheard.iter().map(|id| format!("node {id} at {}", self.addr(*id))).collect();
         let seconds = (founding.ticks_left * TICK_MS).div_ceil(1000);
@@ -199,7 +204,7 @@ impl<W> Replica<W> {
         self.append_command(Command::SetLimits(self.config.limits))?;
         let mut first = self.raft.configuration().clone();
         first.cluster = ClusterId(self.config.seed.to_be_bytes());
-        self.record_directories(&mut first);
+        self.fill_missing_dir_ids(&mut first);
         first.level = self.level_of_new_cluster();
         if let Some(leader) = &mut self.leader {
             leader.configured_at = Some(self.now);

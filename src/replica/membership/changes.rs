@@ -13,7 +13,7 @@ use crate::replica::membership::planning::{Health, decide};
 use crate::replica::membership::routes::NodeAddresses;
 use crate::replica::waiters::Waits;
 use crate::types::{Index, Level, NodeId, Ticks};
-use crate::wire::health::largest_linked_set;
+use crate::wire::health::largest_fully_connected_set;
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{Refusal, Reply};
 
@@ -39,7 +39,7 @@ impl<W> Replica<W> {
         waiter: W,
         arrived: Ticks,
     ) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         match self.propose_change(change) {
             Err(refusal) => self.reject(waiter, refusal),
             Ok(done) if !done.changed => self.respond(waiter, Reply::MembersChanged(done)),
@@ -57,11 +57,11 @@ impl<W> Replica<W> {
         let peers = self.raft.status().peers;
         let (id, next) = decide(self.raft.configuration(), change, &|id| self.health(id, &peers))?;
         if let Some(refusal) = self.level_rejection(Level::MEMBERS) {
-            let rises = self.raise_level_early(id, &peers);
+            let rises = self.raise_level_to_unblock_change(id, &peers);
             return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
         }
         if next.voter(self.raft.id()).is_none() {
-            if let Ok(to) = self.raft.transfer(self.successor()) {
+            if let Ok(to) = self.raft.transfer(self.pick_transfer_target()) {
                 log::info!("transferring leadership to node {to} before this node is removed");
             }
             return Err(Refusal::unavailable(
@@ -88,7 +88,7 @@ impl<W> Replica<W> {
     /// Raises the level by one if only the level blocks a change to member `id`. Returns whether a
     /// retry of the change may succeed. If member `id` is dead, the leader ignores all dead members
     /// when it checks support for the new level. A lost host will never be upgraded.
-    fn raise_level_early(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
+    fn raise_level_to_unblock_change(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
         let health = |id| self.health(id, peers);
         let is_member = self.raft.configuration().member(id).is_some();
         let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
@@ -127,12 +127,12 @@ impl<W> Replica<W> {
     /// Returns the most voters that are responsive, caught up, and able to reach each other,
     /// including this node. Only a leader knows this.
     pub fn voters_in_sync(&self) -> impl Iterator<Item = NodeId> {
-        let voters = self.current_voters();
-        largest_linked_set(&voters, &self.broken_links(&voters)).into_iter()
+        let voters = self.caught_up_voters();
+        largest_fully_connected_set(&voters, &self.broken_links(&voters)).into_iter()
     }
 
     /// On a leader, returns the voters that are responsive and caught up, including this node.
-    pub(in crate::replica) fn current_voters(&self) -> Vec<NodeId> {
+    pub(in crate::replica) fn caught_up_voters(&self) -> Vec<NodeId> {
         let least = Index(self.raft.commit_index().0.saturating_sub(LAG_MAX));
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         let is_current = |id: &NodeId| {
@@ -155,7 +155,7 @@ impl<W> Replica<W> {
 
     /// Periodically promotes learners and records new addresses. A learner passes a check if it has
     /// applied the log up to the commit index of the previous check.
-    pub(in crate::replica) fn check_members(&mut self) {
+    pub(in crate::replica) fn promote_and_readdress_members(&mut self) {
         let pause = self.config.raft.promotion_ticks / CHECKS_TO_PROMOTE;
         let Some(LeaderState { member_checks: checks, .. }) = &mut self.leader else { return };
         if checks.last.is_some_and(|(at, _)| self.now.0.saturating_sub(at.0) < pause) {

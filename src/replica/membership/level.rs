@@ -95,14 +95,14 @@ impl<W> Replica<W> {
     }
 
     pub(in crate::replica) fn is_level_held(&self) -> bool {
-        self.raft.configuration().is_held || self.is_hold_lost()
+        self.raft.configuration().is_held || self.has_lost_level_hold()
     }
 
     /// Returns whether this node has lost its record of a hold on the level, although other nodes
     /// report the hold. This happens if an older version omitted the hold from this node's
     /// snapshot. A peer's report is ignored if the peer's log ended before this node's
     /// configuration entry. Such a peer may not know that the hold was released.
-    fn is_hold_lost(&self) -> bool {
+    fn has_lost_level_hold(&self) -> bool {
         let since = self.raft.configuration_index();
         let knows = |id| {
             self.cluster
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
             return;
         }
         rise.checked_at = Some(now);
-        if self.is_hold_lost() && self.propose_configuration(|it| it.is_held = true) {
+        if self.has_lost_level_hold() && self.propose_configuration(|it| it.is_held = true) {
             log::info!(
                 "another node reports that the feature level is on hold; restoring the hold"
             );
@@ -152,7 +152,7 @@ impl<W> Replica<W> {
 
     /// Sets or releases the hold on the level.
     pub(in crate::replica) fn hold_level(&mut self, hold: bool, waiter: W, arrived: Ticks) {
-        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if !self.propose_configuration(|it| it.is_held = hold) {
             let busy = "the configuration cannot be changed right now; retry in a moment";
             return self.reject(waiter, Refusal::unavailable(busy));

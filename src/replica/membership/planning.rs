@@ -54,7 +54,7 @@ fn rejection(why: String) -> Refusal {
 
 impl Planner<'_> {
     fn join(&self, new: &Applicant) -> Result<(NodeId, Configuration), Refusal> {
-        self.check(new)?;
+        self.check_applicant(new)?;
         let known = self.known;
         let again = known.members().find(|member| member.dir == Some(new.dir));
         let place = again.or_else(|| known.member(new.id?));
@@ -66,14 +66,14 @@ impl Planner<'_> {
             self.check_replacement(new, member)?;
         }
         let mut next = known.clone();
-        self.check_address_free(&mut next, &new.addr, place.map(|member| member.id))?;
+        self.claim_address(&mut next, &new.addr, place.map(|member| member.id))?;
         let Some(member) = place else { return self.add(new, next) };
         next.replace(member.id, new.dir);
         next.set_address(member.id, &new.addr);
         Ok((member.id, next))
     }
 
-    fn check(&self, new: &Applicant) -> Result<(), Refusal> {
+    fn check_applicant(&self, new: &Applicant) -> Result<(), Refusal> {
         if !is_address(&new.addr) {
             return Err(Refusal::invalid("a node's address must have the form HOST:PORT"));
         }
@@ -131,7 +131,7 @@ impl Planner<'_> {
 
     /// Ensures that no other member has this address. If a dead learner has the address, removes
     /// that learner.
-    fn check_address_free(
+    fn claim_address(
         &self,
         next: &mut Configuration,
         addr: &str,

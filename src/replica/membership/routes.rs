@@ -98,7 +98,7 @@ impl<W> Replica<W> {
     }
 
     /// Records the data directory of the process that is sending messages with this node id.
-    pub(in crate::replica) fn record_sender(&mut self, id: NodeId, dir: DirId) {
+    pub(in crate::replica) fn record_sender_dir(&mut self, id: NodeId, dir: DirId) {
         let former = self.cluster.peers.entry(id).or_default().dir.replace(dir);
         if former == Some(dir) {
             return;

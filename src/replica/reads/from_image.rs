@@ -39,12 +39,16 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    respond_for(machine, request, None).into_released()
+    respond_within_scope(machine, request, None).into_released()
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
 /// must still filter other responses.
-pub(crate) fn respond_for(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
+pub(crate) fn respond_within_scope(
+    machine: &Machine,
+    request: &Request,
+    pass: Option<&Pass>,
+) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
@@ -124,7 +128,7 @@ pub(crate) fn respond_for(machine: &Machine, request: &Request, pass: Option<&Pa
             Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::ReadAt { read, .. } => read_at(machine, respond_for(machine, read, pass)),
+        Request::ReadAt { read, .. } => read_at(machine, respond_within_scope(machine, read, pass)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
 }
@@ -248,8 +252,8 @@ fn wait_reply(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
             return Ok(view);
         }
         bytes_left =
-            bytes_left.checked_sub(job.stored_output_len()).ok_or_else(did_not_fit_error)?;
-        job.with_output(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
+            bytes_left.checked_sub(job.on_disk_output_len()).ok_or_else(did_not_fit_error)?;
+        job.add_output_to_view(view).ok_or_else(|| unreadable_error(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().map(job).collect())
 }

@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn unconfirmed_round_returns_its_reads() {
+    fn failed_read_index_round_returns_its_pending_reads() {
         let mut rounds: Rounds<u32> = Rounds::default();
         let token = rounds.open(vec![Read::Ready], Ticks(0));
         assert_eq!(rounds.confirmed(token, None).len(), 1);

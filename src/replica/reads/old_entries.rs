@@ -57,13 +57,18 @@ impl<W> Replica<W> {
             return self.respond(waiter, Reply::Log(Vec::new()));
         }
         let to = Index((from.0 + limit - 1).min(last.0));
-        self.fetch(from, to, LOG_LINES_BYTES_MAX, ReadPurpose::Lines(waiter));
+        self.fetch_log_entries(from, to, LOG_LINES_BYTES_MAX, ReadPurpose::Lines(waiter));
     }
 
     /// Serves a read from the state at an earlier index.
-    pub(in crate::replica) fn read_past(&mut self, index: Index, request: Request, waiter: W) {
+    pub(in crate::replica) fn serve_point_in_time_read(
+        &mut self,
+        index: Index,
+        request: Request,
+        waiter: W,
+    ) {
         let Some(machine) = self.image_before(index) else {
-            return self.reject_past_read(index, waiter);
+            return self.reject_point_in_time_read(index, waiter);
         };
         let image = Box::new(Image::from(machine.clone()));
         self.replay_entries(image, index, request, waiter);
@@ -76,10 +81,15 @@ impl<W> Replica<W> {
             self.out.answers.push((waiter, Answer::Image { image, request }));
             return;
         }
-        self.fetch(from, to, PAST_BYTES_MAX, ReadPurpose::Past { image, to, request, waiter });
+        self.fetch_log_entries(
+            from,
+            to,
+            PAST_BYTES_MAX,
+            ReadPurpose::Past { image, to, request, waiter },
+        );
     }
 
-    fn reject_past_read(&mut self, index: Index, waiter: W) {
+    fn reject_point_in_time_read(&mut self, index: Index, waiter: W) {
         let first = self.reads.past.first_index().unwrap_or(self.machine.applied_index());
         let text = format!(
             "entry {index} is too old: the earliest entry that this node can read is {first}"
@@ -88,7 +98,13 @@ impl<W> Replica<W> {
     }
 
     /// Reads entries from memory, or else from the disk.
-    fn fetch(&mut self, from: Index, to: Index, bytes_max: usize, wanted: ReadPurpose<W>) {
+    fn fetch_log_entries(
+        &mut self,
+        from: Index,
+        to: Index,
+        bytes_max: usize,
+        wanted: ReadPurpose<W>,
+    ) {
         if let Some(entries) = self.raft.entries(from, to, bytes_max) {
             return self.on_entries_fetched(wanted, entries);
         }
@@ -115,7 +131,8 @@ impl<W> Replica<W> {
             ReadPurpose::Lines(waiter) => {
                 let mut lines: Vec<_> = entries.iter().map(log_line).collect();
                 for line in lines.iter_mut().filter(|line| line.now_ms.0 > 0) {
-                    line.now_ms = self.machine.calendar().entry_to_wall(line.index, line.now_ms);
+                    line.now_ms =
+                        self.machine.calendar().wall_time_of_entry(line.index, line.now_ms);
                 }
                 self.respond(waiter, Reply::Log(lines));
             }
@@ -145,7 +162,9 @@ impl<W> Replica<W> {
                     format!("this node's log begins at {}; read from there", gone.first_index);
                 self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
             }
-            (Err(_), ReadPurpose::Past { to, waiter, .. }) => self.reject_past_read(to, waiter),
+            (Err(_), ReadPurpose::Past { to, waiter, .. }) => {
+                self.reject_point_in_time_read(to, waiter)
+            }
         }
     }
 }

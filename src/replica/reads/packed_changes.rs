@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_change_is_small() {
+    fn typical_change_packs_into_few_bytes() {
         let change = Change {
             job: Some(JobId([1; 16])),
             queue: Some(QueueName::default()),

@@ -143,11 +143,11 @@ impl Image {
         match request.plain() {
             Request::GetJob { id } | Request::GetJobRecord { id, .. } => {
                 let job = self.machine.job(*id).filter(|job| job.stored_bytes() > 0);
-                job.map_or(0, |job| job.body.len() + job.stored_output_len())
+                job.map_or(0, |job| job.body.len() + job.on_disk_output_len())
             }
             Request::WaitJobs { ids, .. } if self.machine.has_kept_outputs() => {
                 let jobs = ids.iter().filter_map(|id| self.machine.job(*id));
-                jobs.map(|job| job.stored_output_len())
+                jobs.map(|job| job.on_disk_output_len())
                     .sum::<usize>()
                     .min(from_image::WAITED_BYTES_MAX)
             }

@@ -40,7 +40,7 @@ impl<W> Replica<W> {
         let Some(leader) = &self.leader else { return false };
         self.reads.routine_count < ROUTINE_HEARTBEATS_MAX
             && self.machine.worker(worker).is_some_and(|it| it.running.is_empty())
-            && leader.liveness.is_on_schedule(worker, incarnation, self.lease_clock())
+            && leader.liveness.is_periodic_renewal(worker, incarnation, self.lease_clock())
     }
 
     /// Requests one read index for all reads that have arrived, unless all of them may wait.
@@ -64,7 +64,7 @@ impl<W> Replica<W> {
 
     /// Returns whether this follower lags for a reason that will outlast a read's deadline.
     fn is_held_back_by_disk(&self) -> bool {
-        let is_hung = self.raft.writing_ticks() > self.config.raft.disk_hung_ticks;
+        let is_hung = self.raft.current_write_ticks() > self.config.raft.disk_hung_ticks;
         self.leader.is_none() && !self.readiness.is_ready() && (is_hung || self.is_disk_short())
     }
 
@@ -72,10 +72,12 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn serve_reads(&mut self) {
         for read in self.reads.rounds.ready(self.machine.applied_index()) {
             match read {
-                Read::Client { waiter, request, arrived } => match self.check_reader(&waiter) {
-                    Ok(()) => self.serve_read(waiter, request, arrived),
-                    Err(refusal) => self.reject(waiter, refusal),
-                },
+                Read::Client { waiter, request, arrived } => {
+                    match self.recheck_reader_credential(&waiter) {
+                        Ok(()) => self.serve_confirmed_read(waiter, request, arrived),
+                        Err(refusal) => self.reject(waiter, refusal),
+                    }
+                }
                 Read::Heartbeat { waiter, worker, incarnation, draining, held, .. } => {
                     self.acknowledge_heartbeat(waiter, &worker, incarnation, draining, &held);
                 }
@@ -101,7 +103,7 @@ impl<W> Replica<W> {
     }
 
     /// Handles a read with an explicit consistency level.
-    pub(in crate::replica) fn read_at(
+    pub(in crate::replica) fn read_with_consistency(
         &mut self,
         how: Consistency,
         request: Request,
@@ -112,7 +114,7 @@ impl<W> Replica<W> {
             Consistency::Linearizable => {
                 self.reads.arriving.push(Read::Client { waiter, request, arrived });
             }
-            Consistency::Stale => self.serve_read(waiter, request, arrived),
+            Consistency::Stale => self.serve_confirmed_read(waiter, request, arrived),
             Consistency::MinIndex(index)
                 if is_before_restore(
                     index,
@@ -128,7 +130,7 @@ impl<W> Replica<W> {
             Consistency::MinIndex(index) | Consistency::AtIndex(index)
                 if index <= self.machine.applied_index() =>
             {
-                self.serve_read(waiter, request, arrived);
+                self.serve_confirmed_read(waiter, request, arrived);
             }
             Consistency::MinIndex(index) | Consistency::AtIndex(index) => {
                 if self.reads.rounds.open_count() >= ROUNDS_MAX {
@@ -143,11 +145,11 @@ impl<W> Replica<W> {
         }
     }
 
-    fn serve_read(&mut self, waiter: W, request: Request, arrived: Ticks) {
+    fn serve_confirmed_read(&mut self, waiter: W, request: Request, arrived: Ticks) {
         if let Request::ReadAt { consistency: Consistency::AtIndex(index), .. } = request
             && index < self.machine.applied_index()
         {
-            return self.read_past(index, request, waiter);
+            return self.serve_point_in_time_read(index, request, waiter);
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request reaches here")]
         match request.plain() {
@@ -156,7 +158,7 @@ impl<W> Replica<W> {
                 let is_short = |job: &Arc<Job>| {
                     job.body.len() <= INLINE_BODY_BYTES_MAX
                         && job.body.here().is_some()
-                        && job.stored_output_len() == 0
+                        && job.on_disk_output_len() == 0
                         && !(wants_record && job.has_checkpoints())
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
@@ -166,7 +168,7 @@ impl<W> Replica<W> {
                 self.respond(waiter, reply);
             }
             Request::WaitJobs { ids, wait_ms } => {
-                self.wait_jobs(waiter, ids.clone(), deadline(arrived, *wait_ms));
+                self.serve_job_wait(waiter, ids.clone(), deadline(arrived, *wait_ms));
             }
             Request::PreviewPurge { limits, queue, retain, at_ms } => {
                 // The clock of an image stands at its last entry, which may be days old. On a
@@ -204,7 +206,12 @@ impl<W> Replica<W> {
     }
 
     /// Responds to a wait, or parks it until its jobs have finished.
-    pub(in crate::replica) fn wait_jobs(&mut self, waiter: W, ids: Vec<JobId>, deadline: Ticks) {
+    pub(in crate::replica) fn serve_job_wait(
+        &mut self,
+        waiter: W,
+        ids: Vec<JobId>,
+        deadline: Ticks,
+    ) {
         // Waiting for a job of another queue would tell a restricted token when that job finishes.
         let token = self.callers.credential_of(&waiter).and_then(|id| self.machine.keys().get(&id));
         let is_open = |id: &JobId| {
@@ -223,7 +230,12 @@ impl<W> Replica<W> {
     }
 
     /// Responds to a long poll, or parks it until the worker is assigned a job.
-    pub(in crate::replica) fn reserve(&mut self, waiter: W, parked: Parked, deadline: Ticks) {
+    pub(in crate::replica) fn serve_assignment_poll(
+        &mut self,
+        waiter: W,
+        parked: Parked,
+        deadline: Ticks,
+    ) {
         let Parked::Worker { worker, incarnation, after, max } = &parked else {
             return self.respond(waiter, Reply::Reserved(Vec::new()));
         };
@@ -249,7 +261,7 @@ impl<W> Replica<W> {
     /// superseded incarnation ends here. Otherwise a worker that has registered again would keep
     /// waiting on the old poll and miss the job. The node does not end such a poll on arrival,
     /// because the worker would then poll in a busy loop.
-    pub(in crate::replica) fn recheck_reserve(
+    pub(in crate::replica) fn recheck_assignment_poll(
         &mut self,
         waiter: W,
         parked: Parked,
@@ -260,7 +272,7 @@ impl<W> Replica<W> {
         {
             return self.respond(waiter, Reply::Reserved(Vec::new()));
         }
-        self.reserve(waiter, parked, deadline);
+        self.serve_assignment_poll(waiter, parked, deadline);
     }
 
     pub(in crate::replica) fn begin_watch(&mut self, asked: Watch, waiter: W, arrived: Ticks) {

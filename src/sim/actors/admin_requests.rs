@@ -18,10 +18,10 @@ const WORKERS_MAX: u64 = 10;
 
 /// Occasionally generates a request.
 pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
-    if workflows::is_active(now) && rng.bool() {
+    if workflows::is_workflow_period(now) && rng.bool() {
         return Some(workflows::random_request(now, may_hang, rng));
     }
-    if groups::is_active(now) && rng.bool() {
+    if groups::is_group_period(now) && rng.bool() {
         return Some(groups::random_request(now, rng));
     }
     if rng.u32(0..60) == 0 {
@@ -34,7 +34,7 @@ pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) ->
         return Some(Request::ChangeWorker { worker, intake });
     }
     if rng.u32(0..100) == 0 {
-        return Some(leases::change_default(rng));
+        return Some(leases::random_default_lease_change(rng));
     }
     (rng.u32(0..40) == 0).then(|| {
         let queue = queue(if rng.bool() { "a" } else { "b" });

@@ -19,7 +19,7 @@ pub(super) struct BulkCaller {
 impl BulkCaller {
     /// Returns `request`, or the first request of an equivalent operation. An earlier operation
     /// that is still being staged is abandoned, and must expire.
-    pub(super) fn maybe_make_bulk(&mut self, request: Request, rng: &mut Rng) -> Request {
+    pub(super) fn maybe_convert_to_bulk(&mut self, request: Request, rng: &mut Rng) -> Request {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other requests are sent as they are")]
         let (action, ids) = match &request {
             Request::CancelJobs { ids } => (Action::Cancel, ids),

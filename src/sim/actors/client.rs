@@ -196,7 +196,7 @@ impl Client {
         if let Some(request) = change {
             let began = recorder.moment(now);
             self.rules_changed = true;
-            let request = self.bulk.maybe_make_bulk(request, &mut self.rng);
+            let request = self.bulk.maybe_convert_to_bulk(request, &mut self.rng);
             return self.calls.begin((), request, now, CALL_TIMEOUT, began);
         }
         let draw = self.rng.u32(0..100);
@@ -475,7 +475,7 @@ impl OutcomeRecorder<'_> {
         result: Result<Submitted, CallFailure>,
         repeated: bool,
     ) -> u64 {
-        let content = content_of(job);
+        let content = body_variant_of(job);
         let op = |outcome| Op::Submit { content, repeated, outcome };
         match result {
             Ok(outcome) => self.record_known(job.id, op(Some(outcome))),
@@ -698,6 +698,6 @@ fn outcome_of(job: &NewJob, answer: &wire::message::Submitted) -> Submitted {
     }
 }
 
-fn content_of(job: &NewJob) -> u64 {
+fn body_variant_of(job: &NewJob) -> u64 {
     u64::from(job.body != new_job(job.id, 0).body)
 }

@@ -27,7 +27,7 @@ const BEHIND_FLOOD: u8 = 136;
 const TTL_MS: u64 = 5000;
 
 /// Returns whether groups are currently active: in every fifth period.
-pub(super) fn is_active(now: u64) -> bool {
+pub(super) fn is_group_period(now: u64) -> bool {
     now / PERIOD_MS % 5 == 2
 }
 

@@ -97,7 +97,7 @@ struct Command {
 impl Command {
     /// Returns when the command gets `SIGTERM` and `SIGKILL` for its long lease, unless that has
     /// expired. No simulated job sets its own grace period.
-    fn expiry(&self, base: u64) -> Option<(u64, u64)> {
+    fn lease_signal_times(&self, base: u64) -> Option<(u64, u64)> {
         let overtime = Overtime::new(self.lease_ms.filter(|_| !self.has_expired), None)?;
         let at = |overtime| base.saturating_add(ceil_ms(overtime));
         Some((at(overtime.stop), at(overtime.kill)))
@@ -105,7 +105,7 @@ impl Command {
 
     /// Makes the command exit no later than `at`, with half its output. A shell that has already
     /// exited keeps its exit code.
-    fn exit_by(&mut self, at: u64, signal: u8) {
+    fn exit_no_later_than(&mut self, at: u64, signal: u8) {
         if self.ends <= at {
             return;
         }
@@ -119,9 +119,9 @@ impl Command {
     /// Sends `SIGTERM` now, and `SIGKILL` after the grace period.
     fn terminate(&mut self, grace_ms: u64, now: u64, rng: &mut Rng) {
         if rng.u32(0..IGNORES_SIGTERM_ONE_IN) > 0 {
-            self.exit_by(now + rng.u64(0..CLEANUP_MS_MAX), 15);
+            self.exit_no_later_than(now + rng.u64(0..CLEANUP_MS_MAX), 15);
         }
-        self.exit_by(now + grace_ms, 9);
+        self.exit_no_later_than(now + grace_ms, 9);
     }
 }
 
@@ -155,9 +155,9 @@ impl Guard {
     }
 
     /// Kills commands without the guard's help or knowledge.
-    pub(super) fn kill_directly(&mut self, fences: &[Fence], now: u64) {
+    pub(super) fn kill_bypassing_guard(&mut self, fences: &[Fence], now: u64) {
         let commands = self.commands.iter_mut().filter(|(fence, _)| fences.contains(fence));
-        commands.for_each(|(_, command)| command.exit_by(now, 9));
+        commands.for_each(|(_, command)| command.exit_no_later_than(now, 9));
     }
 
     /// Sends `SIGTERM` to the guard and to each command's shell, as a service manager would.
@@ -166,7 +166,7 @@ impl Guard {
         self.commands
             .values_mut()
             .filter(|it| now < it.shell_ends)
-            .for_each(|it| it.exit_by(now, 15));
+            .for_each(|it| it.exit_no_later_than(now, 15));
     }
 
     pub(in crate::sim) fn step(&mut self, now: u64) {
@@ -177,7 +177,7 @@ impl Guard {
             return;
         }
         if self.lease.take_if(|until| *until <= now).is_some() {
-            self.kill_all(now);
+            self.kill_unless_long_leased(now);
         }
         self.expire_long_leases(now);
         while let Some(message) = self.orders.pop_front() {
@@ -208,7 +208,8 @@ impl Guard {
 
     /// Returns the first time after `now` at which the guard or a command has an event.
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
-        let stop = |command: &Command| command.expiry(self.lease_end).map(|(stop, _)| stop);
+        let stop =
+            |command: &Command| command.lease_signal_times(self.lease_end).map(|(stop, _)| stop);
         let commands =
             self.commands.values().flat_map(|it| [Some(it.ends), it.times_out, stop(it)]);
         let all = commands.chain([self.lease, Some(self.frozen_until)]).flatten();
@@ -224,7 +225,7 @@ impl Guard {
                     command.terminate(ceil_ms(grace), now, &mut self.rng);
                 }
             }
-            Order::KillAll => self.kill_all(now),
+            Order::KillAll => self.kill_unless_long_leased(now),
             Order::Lease { until } => {
                 self.lease_end = self.lease_end.max(until.0);
                 self.lease = self.lease.max(Some(until.0).filter(|until| *until > now));
@@ -273,7 +274,8 @@ impl Guard {
 
     fn expire_long_leases(&mut self, now: u64) {
         for command in self.commands.values_mut().filter(|it| now < it.ends) {
-            if let Some((_, kill)) = command.expiry(self.lease_end).filter(|(stop, _)| *stop <= now)
+            if let Some((_, kill)) =
+                command.lease_signal_times(self.lease_end).filter(|(stop, _)| *stop <= now)
             {
                 (command.is_withdrawn, command.has_expired) = (true, true);
                 command.terminate(kill.saturating_sub(now), now, &mut self.rng);
@@ -282,12 +284,12 @@ impl Guard {
     }
 
     /// Kills the commands that have no long lease.
-    fn kill_all(&mut self, now: u64) {
+    fn kill_unless_long_leased(&mut self, now: u64) {
         for command in
             self.commands.values_mut().filter(|it| now < it.ends && it.lease_ms.is_none())
         {
             command.is_withdrawn = true;
-            command.exit_by(now, 9);
+            command.exit_no_later_than(now, 9);
         }
     }
 }

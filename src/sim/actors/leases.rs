@@ -30,7 +30,7 @@ pub(super) fn with_lease_options(options: Options, draw: u8) -> Options {
 }
 
 /// Changes the default lease. Every value lets all jobs finish, so nobody needs to undo this.
-pub(super) fn change_default(rng: &mut Rng) -> Request {
+pub(super) fn random_default_lease_change(rng: &mut Rng) -> Request {
     let lease = match rng.u32(0..4) {
         0 => Lease::SHORTEST,
         1 => Lease::Fixed(rng.u64(FIXED_MS)),

@@ -104,7 +104,7 @@ impl Actors {
         for (worker, begun) in begins {
             worker.hold(&begun, holders)?;
         }
-        self.pass_observations(checks)?;
+        self.forward_observations(checks)?;
         let (recorder, _) = checks.outside();
         let mut all = Vec::new();
         let mut sendings = Vec::new();
@@ -134,7 +134,7 @@ impl Actors {
     }
 
     /// Tells the checks what has happened to the workers' attempts.
-    pub(super) fn pass_observations(&mut self, checks: &mut Checks) -> Result<(), Violation> {
+    pub(super) fn forward_observations(&mut self, checks: &mut Checks) -> Result<(), Violation> {
         let mut observations = self.workers.iter_mut().flat_map(Worker::take_observations);
         observations.try_for_each(|observation| checks.observe(observation))?;
         let mut steps = self.workers.iter_mut().flat_map(Worker::take_step_events);
@@ -268,7 +268,7 @@ impl Actors {
         if rng.bool() {
             worker.die(now, until, recorder, holders);
             if rng.bool() {
-                worker.replace_host(now);
+                worker.rename_dead_worker(now);
             }
         } else {
             worker.pause(until);

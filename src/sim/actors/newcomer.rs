@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn client_served_by_a_new_node_reads_from_the_previous_one() {
+    fn client_reads_from_the_previous_node_after_switching_nodes() {
         let (mut newcomer, mut now) = (Newcomer::new(1, 7, 3), 0);
         assert!(
             run_until_submit(&mut newcomer, &mut now, NodeId(1)).is_none(),

@@ -8,14 +8,14 @@ use crate::jobs::resources::{MEMORY, Resource, Resources};
 pub(in crate::sim) const LARGE_SLOTS: u32 = 3;
 
 /// Returns whether a worker fits every job. The first two workers together serve all jobs.
-pub(super) fn is_large(number: u64) -> bool {
+pub(super) fn is_large_worker(number: u64) -> bool {
     number < 2
 }
 
 /// Returns a worker's resources. Two jobs can share the device `1` of a large worker.
 pub(super) fn worker_resources(number: u64) -> Resources {
     let (devices, gib): (&[&str], u64) = match number {
-        _ if is_large(number) => (&["0", "1", "1"], 8),
+        _ if is_large_worker(number) => (&["0", "1", "1"], 8),
         2 | 3 => (&["0"], 4),
         _ => return Resources::default(),
     };

@@ -15,7 +15,7 @@ use crate::jobs::job::{Assignment, Body, NewJob};
 use crate::jobs::lease::Lease;
 use crate::jobs::options::Options;
 use crate::sim::actors::workflows;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::checkpoints::StepEvent;
 use crate::types::{Fence, JobId, QueueName};
 use crate::wire::message::{Reply, Request};
@@ -106,7 +106,7 @@ impl StepRunner {
     pub(super) fn on_assigned(&mut self, assignment: &Assignment) {
         if saves_steps(assignment.id) {
             self.has_checkpoints.insert(assignment.fence, assignment.details().has_checkpoints);
-            keep_last(&mut self.has_checkpoints, RUNS_MAX);
+            trim_to_highest_keys(&mut self.has_checkpoints, RUNS_MAX);
         }
     }
 
@@ -119,7 +119,7 @@ impl StepRunner {
         } else {
             self.begin_step(fence, Run { saved: Some(BTreeSet::new()), ..run }, now, rng);
         }
-        keep_last(&mut self.runs, RUNS_MAX);
+        trim_to_highest_keys(&mut self.runs, RUNS_MAX);
     }
 
     /// Forgets the runs of a process that has died.
@@ -171,7 +171,7 @@ impl StepRunner {
         };
         if write.operation != Operation::ClaimStep {
             self.events.push(StepEvent::Acknowledged((**write).clone()));
-            self.maybe_send_late(write, now, rng);
+            self.maybe_schedule_late_write(write, now, rng);
         }
         match write.operation {
             Operation::ClaimStep if found.is_empty() => self.execute(fence, run, now, rng),
@@ -222,7 +222,7 @@ impl StepRunner {
     }
 
     /// Sometimes schedules a late copy of a write, or the same write with another value.
-    fn maybe_send_late(&mut self, write: &CheckpointWrite, now: u64, rng: &mut Rng) {
+    fn maybe_schedule_late_write(&mut self, write: &CheckpointWrite, now: u64, rng: &mut Rng) {
         if self.late_requests.len() < RUNS_MAX && rng.u32(0..6) == 0 {
             let value = if rng.bool() { random_value(rng) } else { write.value.clone() };
             let write = Box::new(CheckpointWrite { value, ..write.clone() });

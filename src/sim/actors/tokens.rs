@@ -116,10 +116,10 @@ impl TokenUser {
         checker: &mut RevocationChecker,
     ) -> Result<Vec<(Sending, Option<TokenId>)>, Violation> {
         for done in self.calls.take_done() {
-            self.finish(&done)?;
+            self.process_finished_call(&done)?;
         }
         if more && now >= self.next_at {
-            self.advance(now, level, checker);
+            self.advance_phase(now, level, checker);
         }
         let mut sendings = Vec::new();
         self.calls.step(now, up, &mut sendings);
@@ -143,7 +143,7 @@ impl TokenUser {
         }
     }
 
-    fn advance(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
+    fn advance_phase(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
         let pause_ms_max = match self.phase {
             Phase::Idle if self.calls.is_empty() => {
                 self.add_token(now);
@@ -157,7 +157,7 @@ impl TokenUser {
                 3
             }
             Phase::Valid { writes_left } => {
-                self.write(now, level, checker);
+                self.begin_random_write(now, level, checker);
                 self.phase = Phase::Valid { writes_left: writes_left - 1 };
                 if writes_left == 1 { 3 } else { 200 }
             }
@@ -166,7 +166,7 @@ impl TokenUser {
                 1500
             }
             Phase::Revoking { writes_left } => {
-                self.write(now, level, checker);
+                self.begin_random_write(now, level, checker);
                 self.phase = Phase::Revoking { writes_left: writes_left - 1 };
                 // The delay can be shorter than a disk sync or longer than an election.
                 1 << self.rng.u32(1..10)
@@ -193,7 +193,7 @@ impl TokenUser {
         self.phase = Phase::Adding;
     }
 
-    fn write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
+    fn begin_random_write(&mut self, now: u64, level: Level, checker: &mut RevocationChecker) {
         if self.calls.len() >= CALLS_MAX {
             return;
         }
@@ -236,7 +236,7 @@ impl TokenUser {
         checker: &mut RevocationChecker,
     ) -> NewJob {
         let id = new_id(now, &mut self.rng);
-        checker.attribute(id, self.token);
+        checker.record_job_token(id, self.token);
         self.jobs.push(id);
         if !self.is_scoped {
             self.other_job = Some(id);
@@ -252,7 +252,7 @@ impl TokenUser {
         }
     }
 
-    fn finish(&mut self, done: &Done<Purpose>) -> Result<(), Violation> {
+    fn process_finished_call(&mut self, done: &Done<Purpose>) -> Result<(), Violation> {
         let code = done.result.as_ref().err().and_then(Error::refusal).map(|refusal| refusal.code);
         let is_ok = done.result.is_ok();
         let coverage = &mut self.coverage;

@@ -14,7 +14,7 @@ use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::worker_host::{needs_ready, not_ready};
+use crate::node::worker_host::{not_ready, requires_ready_node};
 use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::job_behaviour::JobBehaviour;
@@ -142,7 +142,7 @@ impl Worker {
             1 => Serves::Payloads(vec![queue("a"), queue("b")]),
             _ => Serves::Payloads(vec![queue(if rng.bool() { "a" } else { "b" })]),
         };
-        let is_large = resources::is_large(number);
+        let is_large = resources::is_large_worker(number);
         let profile = Profile {
             resources: resources::worker_resources(number),
             selection: Selection::default(),
@@ -255,7 +255,7 @@ impl Worker {
 
     /// Gives a dead worker a new name, unless it is built into a node. The old name never returns,
     /// so a delayed `worker forget` cannot end the attempts of a live process.
-    pub(super) fn replace_host(&mut self, now: u64) {
+    pub(super) fn rename_dead_worker(&mut self, now: u64) {
         if self.host_node.is_none() {
             let name =
                 WorkerId::new(&format!("sim-{}-{now}", self.number)).expect("the name is valid");
@@ -266,7 +266,7 @@ impl Worker {
 
     /// Returns whether the worker is in contact, and has an attempt with a long lease.
     pub(super) fn has_leased_attempt(&self, now: u64) -> bool {
-        self.leases.has_protected() && self.disconnected_until <= now
+        self.leases.has_protected_attempts() && self.disconnected_until <= now
     }
 
     /// Drops all of the worker's requests and responses until the given time.
@@ -374,7 +374,7 @@ impl Worker {
         let local = clock.to_local(now);
         self.mark_attempts_at_risk(now);
         if is_awake {
-            self.prepare(now, recorder)?;
+            self.start_and_collect_inputs(now, recorder)?;
         }
         let Some(process) = &mut self.process else {
             self.due = self.asleep_until;
@@ -391,7 +391,7 @@ impl Worker {
             self.due = clock.to_simulated(process.wake_at(local));
             calls
         } else {
-            process.sleep(local);
+            process.step_while_paused(local);
             let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(local));
             self.due = clock.to_simulated(guard).min(self.asleep_until);
             Vec::new()
@@ -404,7 +404,9 @@ impl Worker {
             self.steps.start(*job, *fence, now, &mut self.rng);
         }
         self.mark_attempts_at_risk(now);
-        self.running.iter().for_each(|(job, fence, _)| self.leases.protect(*job, *fence));
+        self.running
+            .iter()
+            .for_each(|(job, fence, _)| self.leases.protect_if_long_leased(*job, *fence));
         if has_ended {
             let with_node = self.host_node.as_ref().is_some_and(|home| home.is_stopping);
             let until = if with_node { u64::MAX } else { now + self.rng.u64(0..4000) };
@@ -422,7 +424,7 @@ impl Worker {
             true => u64::MAX,
             false => self.clock.to_local(now.max(self.asleep_until)),
         };
-        self.leases.expose(self.running.iter().map(|(_, fence, _)| *fence), until);
+        self.leases.mark_at_risk(self.running.iter().map(|(_, fence, _)| *fence), until);
     }
 
     /// Checks its running attempts. The attempts in `started` have just started.
@@ -462,7 +464,11 @@ impl Worker {
     }
 
     /// Starts the worker's process if necessary, and collects its inputs.
-    fn prepare(&mut self, now: u64, recorder: &mut Recorder) -> Result<(), Violation> {
+    fn start_and_collect_inputs(
+        &mut self,
+        now: u64,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
         if self.process.is_none() {
             let set_back = match self.rng.u32(0..CLOCK_SET_BACK_ONE_IN) {
                 0 => self.rng.u64(0..CLOCK_SET_BACK_MS_MAX),
@@ -522,7 +528,9 @@ impl Worker {
 
     /// Makes a call as a real worker's runtime does.
     fn call(&mut self, (tag, request, timeout): Call, now: u64, recorder: &mut Recorder) {
-        if self.host_node.as_ref().is_some_and(|home| !home.is_ready) && needs_ready(&request) {
+        if self.host_node.as_ref().is_some_and(|home| !home.is_ready)
+            && requires_ready_node(&request)
+        {
             return self.deliver(Input::Response(tag, Err(not_ready(&request))));
         }
         if let CallTag::Register { incarnation, .. } = tag {
@@ -707,7 +715,7 @@ impl Worker {
             self.leases.record_lease(*fence, assignment.details().lease_ms.unwrap_or_default());
             self.steps.on_assigned(assignment);
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
-            recorder.write(self.client(), *id, began, Some(now), op);
+            recorder.write(self.history_client_id(), *id, began, Some(now), op);
         }
     }
 
@@ -727,7 +735,7 @@ impl Worker {
             let outcome = match &done.result {
                 Ok(Reply::Updated(results)) => match results.get(at) {
                     Some(Ok(())) => Outcome::Known(Reported::Applied),
-                    Some(Err(no)) => outcome(no, done.sent > 1),
+                    Some(Err(no)) => rejected_report_outcome(no, done.sent > 1),
                     None => Outcome::Unknown,
                 },
                 Ok(_) => Outcome::Unknown,
@@ -763,14 +771,14 @@ impl Worker {
         let (job, fence, verdict) = (update.job, update.fence.0, &update.verdict);
         let result = result_of(verdict.exit_code, &verdict.output);
         let op = Op::Report { fence, completed: verdict.completed, result, outcome };
-        recorder.write(self.client(), job, began, returned, op);
+        recorder.write(self.history_client_id(), job, began, returned, op);
         if next.is_release() {
             let has_started = next != NextStep::Unstarted;
             recorder.add_release(Release { job, fence, result, has_started });
         }
     }
 
-    fn client(&self) -> u64 {
+    fn history_client_id(&self) -> u64 {
         1000 + self.number
     }
 }
@@ -782,7 +790,7 @@ enum Outcome {
     NotDone,
 }
 
-fn outcome(no: &Refusal, repeated: bool) -> Outcome {
+fn rejected_report_outcome(no: &Refusal, repeated: bool) -> Outcome {
     if no.code == Code::StaleFence {
         Outcome::Known(Reported::StaleFence)
     } else if no.code == Code::NotFound {

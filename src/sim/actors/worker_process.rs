@@ -184,7 +184,7 @@ impl Process {
     }
 
     /// Advances time during a pause. The guard is a separate process and keeps running.
-    pub(in crate::sim) fn sleep(&mut self, now: u64) {
+    pub(in crate::sim) fn step_while_paused(&mut self, now: u64) {
         let Runtime::Commands(commands) = &mut self.runtime else { return };
         let Some(guard) = &mut commands.guard else { return };
         guard.step(now);
@@ -305,7 +305,7 @@ impl Commands {
                     }
                     (Action::KillCommands(commands), Some(guard)) => {
                         let fences: Vec<_> = commands.into_iter().map(|(fence, _)| fence).collect();
-                        guard.kill_directly(&fences, now);
+                        guard.kill_bypassing_guard(&fences, now);
                         inputs.push(Input::CommandsKilled(fences));
                     }
                     (Action::KillGuard, Some(guard)) => guard.crash(),

@@ -46,7 +46,7 @@ pub(in crate::sim) fn is_hanging_job(id: JobId) -> bool {
 
 /// Returns whether workflows are currently active. Triggering an ordering bug requires several
 /// requests for the same jobs, so all requests fall in every fifth period.
-pub(super) fn is_active(now: u64) -> bool {
+pub(super) fn is_workflow_period(now: u64) -> bool {
     (now / PERIOD_MS).is_multiple_of(5)
 }
 
@@ -65,7 +65,7 @@ pub(in crate::sim) fn random_request(now: u64, may_hang: bool, rng: &mut Rng) ->
             let count = HANGING + u8::from(may_hang);
             let jobs = (0..count).map(|number| job(now, number));
             Request::SubmitBatch(
-                jobs.map(|job| if may_hang { with_results(job) } else { job }).collect(),
+                jobs.map(|job| if may_hang { with_result_options(job) } else { job }).collect(),
             )
         }
         4 if may_hang && ids.len() > 2 => {
@@ -108,7 +108,7 @@ fn job(now: u64, number: u8) -> NewJob {
 
 /// Gives a job metadata and a retry, and lets it keep large output. Some jobs get a long lease,
 /// and some run at most once instead of being retried.
-fn with_results(mut job: NewJob) -> NewJob {
+fn with_result_options(mut job: NewJob) -> NewJob {
     let options = Arc::make_mut(job.options.get_or_insert_default());
     options.meta.insert("task", "workflow");
     options.keep_output = u32::try_from(2 * OUTPUT_BYTES_MAX).ok();

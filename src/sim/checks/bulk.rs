@@ -48,7 +48,7 @@ impl BulkStep {
     }
 
     /// Checks that no job started while an operation had yet to change a job of its queue.
-    pub(super) fn check_starts(
+    pub(super) fn check_no_premature_starts(
         &self,
         machine: &Machine,
         events: &[Event],

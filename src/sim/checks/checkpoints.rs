@@ -14,7 +14,7 @@ use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
 use crate::jobs::job::Status;
 use crate::queue::machine::{Applied, Machine};
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId};
 
@@ -87,7 +87,7 @@ impl CheckpointWatch {
             for ((write, outcome), running) in writes.iter().zip(outcomes).zip(running) {
                 touched.push(write.job);
                 if matches!(outcome, CheckpointOutcome::Applied(_)) {
-                    self.write(machine, write, *running)?;
+                    self.check_and_record_write(machine, write, *running)?;
                 }
             }
         }
@@ -107,11 +107,11 @@ impl CheckpointWatch {
                 self.counts.1 += 1;
             }
         }
-        keep_last(&mut self.inherited, REMEMBERED_MAX);
-        touched.into_iter().try_for_each(|id| self.compare(machine, id))
+        trim_to_highest_keys(&mut self.inherited, REMEMBERED_MAX);
+        touched.into_iter().try_for_each(|id| self.check_stored_checkpoints(machine, id))
     }
 
-    fn write(
+    fn check_and_record_write(
         &mut self,
         machine: &Machine,
         write: &CheckpointWrite,
@@ -155,7 +155,7 @@ impl CheckpointWatch {
         Ok(())
     }
 
-    fn compare(&self, machine: &Machine, id: JobId) -> Result<(), Violation> {
+    fn check_stored_checkpoints(&self, machine: &Machine, id: JobId) -> Result<(), Violation> {
         let Some(job) = machine.job(id) else { return Ok(()) };
         let (stored, none) = (stored_checkpoints(machine, id), Saved::new());
         let expected = self.jobs.get(&job.sequence).unwrap_or(&none);

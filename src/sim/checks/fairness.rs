@@ -43,7 +43,7 @@ impl FairnessWatch {
     }
 
     /// Records that the leader has given a turn to this job's queue and group.
-    pub(super) fn record_turn(&mut self, job: &Job) {
+    pub(super) fn record_scheduling_turn(&mut self, job: &Job) {
         for passes in self.waiting.values_mut().filter(|it| it.queue == job.queue) {
             let is_own_group = passes.group.as_ref() == job.group();
             passes.by.retain(|rival, _| !is_own_group && matches!(rival, Rival::Group(..)));
@@ -73,7 +73,7 @@ impl FairnessWatch {
                 false => Ok(()),
             };
         }
-        if started.is_suspect() || !started.size().is_plain() {
+        if started.is_suspect() || !started.size().is_one_slot_without_needs() {
             // Suspects and sized jobs have turns of their own.
             return Ok(());
         }

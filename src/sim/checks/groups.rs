@@ -156,7 +156,7 @@ impl GroupWatch {
                     job.id
                 ));
             }
-            self.check_key(machine, job)?;
+            self.check_unique_key_exclusion(machine, job)?;
             if let Some(key) = key_of(job) {
                 let started = self.check_group(machine, job, &key, order);
                 started.map_err(|why| {
@@ -180,7 +180,7 @@ impl GroupWatch {
         others.filter(move |other| other.queue == job.queue && other.id != job.id)
     }
 
-    fn check_key(&self, machine: &Machine, job: &Job) -> Result<(), Violation> {
+    fn check_unique_key_exclusion(&self, machine: &Machine, job: &Job) -> Result<(), Violation> {
         let key = |job: &Job| {
             job.options().unique.clone().filter(|_| job.options().unique_for_ms.is_none())
         };

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn healed_node_must_reach_its_goal_and_not_vote_again() {
+    fn healed_node_must_catch_up_and_not_vote_twice_in_a_term() {
         let mut questions = with_pending_request();
         assert!(
             questions.check_healed(HEALING_NODE, &disk(9, new_hard_state(6, None))).is_err(),

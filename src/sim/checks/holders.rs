@@ -50,7 +50,7 @@ impl Holders {
     }
 
     /// Also forbids overlapping attempts of a retried job, starting at the fence `from`.
-    pub(super) fn require_exclusion(&mut self, from: Fence) {
+    pub(super) fn forbid_overlapping_attempts(&mut self, from: Fence) {
         self.exclusive_from.get_or_insert(from);
     }
 

@@ -17,7 +17,7 @@ use crate::jobs::next_step::NextStep;
 use crate::queue::index::leases::LeasedAttempt;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId};
@@ -124,7 +124,7 @@ impl LeaseWatch {
                         permit.job
                     ));
                 }
-                keep_last(&mut self.used_permits, REMEMBERED_MAX);
+                trim_to_highest_keys(&mut self.used_permits, REMEMBERED_MAX);
             }
             Observation::Protected(job, fence) => {
                 if is_running(machine, job, fence) {
@@ -143,10 +143,10 @@ impl LeaseWatch {
         command: &Command,
         events: &[Event],
     ) -> Result<(), Violation> {
-        self.record_permits(machine, events);
-        self.check_protected(machine, command)?;
+        self.record_at_most_once_starts(machine, events);
+        self.check_protected_attempts_kept(machine, command)?;
         if matches!(command, Command::WorkerLost(_)) {
-            check_ordinary_attempts(machine)?;
+            check_running_jobs_have_owner(machine)?;
         }
         if machine.leases().iter().count() == self.attempts.len()
             && machine.leases().iter().all(|it| self.attempts.get(&it.fence) == Some(it))
@@ -170,7 +170,7 @@ impl LeaseWatch {
         Ok(())
     }
 
-    fn record_permits(&mut self, machine: &Machine, events: &[Event]) {
+    fn record_at_most_once_starts(&mut self, machine: &Machine, events: &[Event]) {
         for event in events {
             if let Event::Assigned { job, fence, .. } = event
                 && let Some(job) = machine.job(*job).filter(|it| it.options().is_at_most_once())
@@ -178,16 +178,20 @@ impl LeaseWatch {
                 let attempts_before_retry = job.extra.as_ref().map_or(0, |extra| extra.forgiven);
                 let permit = Permit { sequence: job.sequence, job: job.id, attempts_before_retry };
                 self.permits.insert(*fence, permit);
-                keep_last(&mut self.permits, REMEMBERED_MAX);
+                trim_to_highest_keys(&mut self.permits, REMEMBERED_MAX);
             }
         }
     }
 
-    fn check_protected(&mut self, machine: &Machine, command: &Command) -> Result<(), Violation> {
+    fn check_protected_attempts_kept(
+        &mut self,
+        machine: &Machine,
+        command: &Command,
+    ) -> Result<(), Violation> {
         let ended = self.protected.extract_if(.., |fence, job| !is_running(machine, *job, *fence));
         for (fence, job) in ended {
             let is_withdrawn = machine.stopping().get(job).is_some_and(|it| it.fence == fence);
-            if !is_withdrawn && !has_result(command, fence) {
+            if !is_withdrawn && !reports_attempt_result(command, fence) {
                 return Err(format!(
                     "job {job} lost its attempt with fence {fence} within the lease; expected it \
                      to keep running after {command:?}"
@@ -214,9 +218,9 @@ impl LeaseWatch {
             ));
         }
         if lease_ms > former_ms {
-            check_length(machine, after)?;
+            check_lease_duration(machine, after)?;
             self.granted.insert(fence, lease_ms);
-            keep_last(&mut self.granted, REMEMBERED_MAX);
+            trim_to_highest_keys(&mut self.granted, REMEMBERED_MAX);
             self.counts.grown += u64::from(matches!(command, Command::GrowLeases(_)));
         }
         let was_detached = before.is_some_and(|it| it.detachment.is_some());
@@ -239,7 +243,7 @@ fn is_running(machine: &Machine, job: JobId, fence: Fence) -> bool {
 }
 
 /// Returns whether a command reports that an attempt ended by itself.
-fn has_result(command: &Command, fence: Fence) -> bool {
+fn reports_attempt_result(command: &Command, fence: Fence) -> bool {
     let is_own = |update: &StatusUpdate| update.fence == fence;
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is a report")]
     match command {
@@ -253,7 +257,7 @@ fn has_result(command: &Command, fence: Fence) -> bool {
 }
 
 /// Checks a new or grown lease against the job's own option.
-fn check_length(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violation> {
+fn check_lease_duration(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violation> {
     let Some(job) = machine.job(attempt.job) else { return Ok(()) };
     let age_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
     let is_allowed = match job.options().setup.as_ref().and_then(|setup| setup.lease) {
@@ -271,7 +275,7 @@ fn check_length(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violat
 }
 
 /// Checks that each running job has a live worker or a long lease.
-fn check_ordinary_attempts(machine: &Machine) -> Result<(), Violation> {
+fn check_running_jobs_have_owner(machine: &Machine) -> Result<(), Violation> {
     let live = machine.workers().filter(|worker| worker.state == WorkerState::Live);
     let attached: usize = live.map(|worker| worker.running.len()).sum();
     let detached = machine.leases().iter().filter(|it| it.detachment.is_some());

@@ -68,7 +68,7 @@ impl Checks {
     pub fn after_turn<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
         let machine = replica.machine();
         if machine.level() >= Level::ORDERING {
-            self.holders.require_exclusion(Fence::new(machine.applied_index(), 0));
+            self.holders.forbid_overlapping_attempts(Fence::new(machine.applied_index(), 0));
         }
         self.reference.follow(node, replica)?;
         for (job, fence) in self.reference.take_ended_leases() {

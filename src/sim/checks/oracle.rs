@@ -7,7 +7,7 @@ use crate::raft::effects::Persist;
 use crate::raft::message::{AppendOutcome, Configuration, Entry, Message, Voter};
 use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::healing;
 use crate::sim::checks::quorums;
 use crate::sim::cluster::storage::Durable;
@@ -64,7 +64,7 @@ impl Oracle {
     }
 
     /// Returns the number of committed changes of the voters.
-    pub(in crate::sim) fn reconfigurations(&self) -> u64 {
+    pub(in crate::sim) fn voter_change_count(&self) -> u64 {
         self.reconfigurations
     }
 
@@ -84,7 +84,7 @@ impl Oracle {
                 ));
             }
         }
-        keep_last(&mut self.entries, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.entries, REMEMBERED_MAX);
         Ok(())
     }
 
@@ -140,7 +140,7 @@ impl Oracle {
         let Some(candidate) = voted_for(name, to, message) else { return Ok(()) };
         let term = message.term();
         let voted = *self.votes.entry((term, from)).or_insert(candidate);
-        keep_last(&mut self.votes, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.votes, REMEMBERED_MAX);
         if voted == candidate {
             return Ok(());
         }
@@ -289,7 +289,7 @@ impl Oracle {
                 ));
             }
         }
-        keep_last(&mut self.committed, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.committed, REMEMBERED_MAX);
         if commit > self.last_committed.0
             && let Some(term) = raft.term_at(commit)
         {
@@ -345,7 +345,7 @@ impl Oracle {
                 ));
             }
         }
-        keep_last(&mut self.digests, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.digests, REMEMBERED_MAX);
         Ok(())
     }
 }

@@ -85,7 +85,7 @@ impl OrderWatch {
             return Ok(());
         }
         let now = machine.now();
-        self.since_ms.get_or_insert(machine.wall());
+        self.since_ms.get_or_insert(machine.applied_wall_time());
         let mut confirm = |id: JobId, fence: Fence| {
             self.stopping.retain(|it, (job, _)| (job.id, *it) != (id, fence));
         };
@@ -103,7 +103,7 @@ impl OrderWatch {
             }
             Command::CancelJob(_) | Command::ExpireAttempts(_) => {
                 if matches!(command, Command::ExpireAttempts(_)) {
-                    check_timeouts(machine, &before.running)?;
+                    check_no_early_timeouts(machine, &before.running)?;
                 }
                 let withdrawn = before.running.into_iter().filter(|job| !is_running(machine, job));
                 self.stopping.extend(withdrawn.filter_map(|job| Some((job.fence()?, (job, now)))));
@@ -139,7 +139,7 @@ impl OrderWatch {
         for event in events {
             let Event::Assigned { job, .. } = event else { continue };
             let Some(job) = machine.job(*job) else { continue };
-            self.check_exclusion(machine, job)?;
+            self.check_stopping_conflicts(machine, job)?;
             // Below this level, a retried job did not wait for its prerequisites.
             if is_workflow(job.id) && self.since_ms.is_none_or(|since| job.created_ms <= since) {
                 continue;
@@ -163,12 +163,17 @@ impl OrderWatch {
                 |id: &JobId| machine.job(*id).is_some_and(|it| it.sequence > job.sequence);
             let after = options.after.as_slice().iter().filter(|id| !is_reused(id));
             let mut needed = after.chain(members);
-            needed.try_for_each(|other| self.check_finished(machine, job, *other))?;
+            needed.try_for_each(|other| self.check_prerequisite_finished(machine, job, *other))?;
         }
         Ok(())
     }
 
-    fn check_finished(&self, machine: &Machine, job: &Job, other: JobId) -> Result<(), Violation> {
+    fn check_prerequisite_finished(
+        &self,
+        machine: &Machine,
+        job: &Job,
+        other: JobId,
+    ) -> Result<(), Violation> {
         if self.stopping.values().any(|(it, _)| it.id == other) {
             return Err(format!(
                 "job {} started while its prerequisite {other} was stopping; expected it to wait",
@@ -189,7 +194,7 @@ impl OrderWatch {
         }
     }
 
-    fn check_exclusion(&self, machine: &Machine, job: &Job) -> Result<(), Violation> {
+    fn check_stopping_conflicts(&self, machine: &Machine, job: &Job) -> Result<(), Violation> {
         let key = held_until_end(job);
         let mut stopping = 0;
         for (other, _) in self.stopping.values().filter(|(other, _)| other.queue == job.queue) {
@@ -229,7 +234,7 @@ fn has_live_worker(machine: &Machine, job: &Job) -> bool {
 }
 
 /// Checks that no attempt expired before its timeout and grace period had passed.
-fn check_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violation> {
+fn check_no_early_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violation> {
     for job in before.iter().filter(|job| !is_running(machine, job)) {
         let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
         if job.options().timeout_ms.is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {

@@ -19,7 +19,7 @@ use crate::replica::core::Replica;
 use crate::replica::membership::level;
 use crate::sim::actors::crons::CronWatch;
 use crate::sim::actors::watcher::Told;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::checkpoints::{CheckpointWatch, StepEvent, running_fences};
 use crate::sim::checks::fairness::FairnessWatch;
@@ -188,7 +188,7 @@ impl Reference {
     pub(super) fn lease_counts(&self) -> LeaseCounts {
         let (checkpoints_saved, resumed) = self.checkpoints.counts();
         let (sized_starts, bulk_comparisons) =
-            (self.resources.sized_starts(), self.bulk_comparisons);
+            (self.resources.sized_job_start_count(), self.bulk_comparisons);
         LeaseCounts {
             sized_starts,
             checkpoints_saved,
@@ -214,7 +214,7 @@ impl Reference {
             // The applied index from the last check is a lower bound.
             self.proposed.insert(Index(index), (now.term, before.applied));
         }
-        keep_last(&mut self.proposed, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.proposed, REMEMBERED_MAX);
     }
 
     /// Applies entries to the reference until it has caught up with the replica.
@@ -247,17 +247,21 @@ impl Reference {
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
                     self.stale_inputs.on_applied(&self.machine, &applied.events)?;
-                    bulk.check_starts(&self.machine, &applied.events)?;
+                    bulk.check_no_premature_starts(&self.machine, &applied.events)?;
                     self.leases.on_applied(&self.machine, command, &applied.events)?;
                     self.order.on_applied(&self.machine, command, before)?;
                     self.inputs.on_applied(&self.machine, command)?;
                     self.order.check_assignments(&self.machine, &applied.events, &self.members)?;
                     self.groups.on_applied(&self.machine, command, failures)?;
                     self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
-                    self.update_named_jobs(command, entry.index);
-                    bulk.jobs().for_each(|job| self.update_position(job, entry.index));
-                    self.event_history.push(entry.index, self.machine.wall(), applied.changes);
-                    self.release_held(entry.index);
+                    self.reposition_command_jobs(command, entry.index);
+                    bulk.jobs().for_each(|job| self.update_ready_position(job, entry.index));
+                    self.event_history.push(
+                        entry.index,
+                        self.machine.applied_wall_time(),
+                        applied.changes,
+                    );
+                    self.enqueue_unheld_jobs(entry.index);
                     self.check_dependencies()?;
                     if let Command::AssignJob(pairs) = command {
                         self.last_assignment_index
@@ -266,29 +270,29 @@ impl Reference {
                     }
                     together.check_outcome(&self.machine, &applied.outcome)?;
                     if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
-                        jobs.iter().for_each(|job| self.update_position(job.id, entry.index));
+                        jobs.iter().for_each(|job| self.update_ready_position(job.id, entry.index));
                         jobs.iter().try_for_each(|job| self.check_unique_key(job.id))?;
-                        jobs.iter().for_each(|job| self.record_member(job.id));
+                        jobs.iter().for_each(|job| self.record_batch_member(job.id));
                     }
                     if let (Command::FireCron(fires), Outcome::CronsFired(fired)) =
                         (command, &applied.outcome)
                     {
-                        let now = self.machine.wall();
+                        let now = self.machine.applied_wall_time();
                         for (fire, fired) in fires.iter().zip(fired) {
                             let cron = crons.get(&fire.name).map(|cron| &**cron);
                             self.crons.slot(cron, fire, *fired, now)?;
                             if let Fired::Submitted(job) = fired {
-                                self.update_position(*job, entry.index);
+                                self.update_ready_position(*job, entry.index);
                             }
                         }
                     }
                     for event in applied.events {
                         match event {
                             Event::Assigned { job, .. } | Event::Withdrawn { job, .. } => {
-                                self.update_position(job, entry.index);
+                                self.update_ready_position(job, entry.index);
                             }
                             Event::Ended { job, .. } => {
-                                self.update_position(job, entry.index);
+                                self.update_ready_position(job, entry.index);
                                 self.last_assignment_index.remove(&job);
                             }
                         }
@@ -298,29 +302,29 @@ impl Reference {
             self.record_rules(entry.index);
             self.digests.insert(entry.index, self.machine.digest().0);
         }
-        keep_last(&mut self.digests, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.digests, REMEMBERED_MAX);
         Ok(())
     }
 
     /// Updates the positions of jobs that a command can move without an event.
-    fn update_named_jobs(&mut self, command: &Command, index: Index) {
+    fn reposition_command_jobs(&mut self, command: &Command, index: Index) {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "the others have events, or move no job"
         )]
         match command {
             Command::ChangeCron(_, CronChange::Trigger(job), _) => {
-                self.update_position(*job, index)
+                self.update_ready_position(*job, index)
             }
             Command::RetryJob(ids)
             | Command::RetryJobIgnoringAfter(ids)
             | Command::RestartJob(ids, _) => {
-                ids.iter().for_each(|job| self.update_position(*job, index));
+                ids.iter().for_each(|job| self.update_ready_position(*job, index));
             }
             Command::AssignJob(pairs) => {
-                pairs.iter().for_each(|pair| self.update_position(pair.job, index));
+                pairs.iter().for_each(|pair| self.update_ready_position(pair.job, index));
                 let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
-                jobs.for_each(|job| self.fairness.record_turn(job));
+                jobs.for_each(|job| self.fairness.record_scheduling_turn(job));
             }
             _ => {}
         }
@@ -342,7 +346,7 @@ impl Reference {
         })
     }
 
-    fn record_member(&mut self, id: JobId) {
+    fn record_batch_member(&mut self, id: JobId) {
         if let Some((callback, sequence)) = self.machine.job(id).and_then(|job| job.batch()) {
             self.members.entry(callback).or_default().push((id, sequence));
         }
@@ -410,7 +414,7 @@ impl Reference {
             loop {
                 let (jobs, more) = self.machine.list(&filter);
                 let since = self.machine.applied_index();
-                jobs.iter().for_each(|job| self.update_position(job.id, since));
+                jobs.iter().for_each(|job| self.update_ready_position(job.id, since));
                 filter.after = jobs.last().map(|job| job.id);
                 if !more || filter.after.is_none() {
                     break;
@@ -420,7 +424,7 @@ impl Reference {
     }
 
     /// Adds a job to `line` or removes it, according to its current state.
-    fn update_position(&mut self, id: JobId, since: Index) {
+    fn update_ready_position(&mut self, id: JobId, since: Index) {
         let Some(job) = self.machine.job(id) else { return };
         let place = job.place();
         self.groups.track(job);
@@ -438,12 +442,12 @@ impl Reference {
     }
 
     /// Moves jobs that are no longer held into `line`.
-    fn release_held(&mut self, since: Index) {
+    fn enqueue_unheld_jobs(&mut self, since: Index) {
         let is_held = |id: &JobId| self.machine.job(*id).is_some_and(|job| job.is_held());
         let released: Vec<JobId> = self.held.iter().filter(|id| !is_held(id)).copied().collect();
         for id in released {
             self.held.remove(&id);
-            self.update_position(id, since);
+            self.update_ready_position(id, since);
         }
     }
 
@@ -455,7 +459,7 @@ impl Reference {
         for (name, queue) in self.machine.queues() {
             let rules = queue.rules.as_deref().copied().unwrap_or_default();
             if !(Rules { per_group: GroupRules::default(), ..rules }).is_empty()
-                || self.machine.bulk_operations().is_changing(name)
+                || self.machine.bulk_operations().has_running_in_queue(name)
             {
                 self.last_rules_index.insert(name.clone(), index);
             }
@@ -488,7 +492,7 @@ impl Reference {
     ) -> Result<(), Violation> {
         for event in events {
             if let Event::Assigned { job, .. } = event {
-                self.update_position(*job, index);
+                self.update_ready_position(*job, index);
             }
         }
         self.resources.check_assignments(&self.machine, events)?;
@@ -520,7 +524,7 @@ impl Reference {
                 ));
             }
             if let Some(knew) = knew {
-                self.check_choice(*job, worker, index, knew).map_err(|why| {
+                self.check_scheduler_choice(*job, worker, index, knew).map_err(|why| {
                     format!(
                         "{why}, but entry {index} assigned job {job} to worker {worker}, which \
                          can run both"
@@ -534,7 +538,7 @@ impl Reference {
     /// Checks a started job against the other jobs that its worker could have run. A job counts
     /// only if the leader knew that the job was ready. A suspect does not count, because the worker
     /// may have had another one then. A sized job may not have fitted, and has its own check.
-    fn check_choice(
+    fn check_scheduler_choice(
         &mut self,
         started: JobId,
         worker: &WorkerId,
@@ -559,7 +563,7 @@ impl Reference {
                 && let Some(job) = self.machine.job(waiting.job)
                 && !self.may_be_blocked(job, knew)
                 && !job.is_suspect()
-                && job.size().is_plain()
+                && job.size().is_one_slot_without_needs()
                 && worker.takes(&job.class())
             {
                 self.fairness.check_overtake(job, started, index, has_turns)?;
@@ -617,7 +621,7 @@ mod tests {
                 &mut reference,
                 Command::SubmitJob(vec![NewJob::plain(id(number), queue, body)]),
             );
-            reference.update_position(id(number), index);
+            reference.update_ready_position(id(number), index);
         }
         reference
     }

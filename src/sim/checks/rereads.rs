@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::violation::Violation;
 use crate::types::Index;
 use crate::wire::message::{Filter, QueueFilter, Reply, Request};
@@ -63,7 +63,7 @@ impl Rereads {
             return Ok(());
         }
         known.insert(index, reply);
-        keep_last(known, REMEMBERED_MAX);
+        trim_to_highest_keys(known, REMEMBERED_MAX);
         Ok(())
     }
 

@@ -35,7 +35,7 @@ pub(super) struct ResourceWatch {
 }
 
 impl ResourceWatch {
-    pub(super) fn sized_starts(&self) -> u64 {
+    pub(super) fn sized_job_start_count(&self) -> u64 {
         self.sized_starts
     }
 
@@ -73,7 +73,7 @@ impl ResourceWatch {
         for event in events {
             let Event::Assigned { worker, incarnation, job, fence } = event else { continue };
             let size = machine.job(*job).map(|job| job.size()).unwrap_or_default();
-            if !size.is_plain() {
+            if !size.is_one_slot_without_needs() {
                 let assignments = machine.assignments(worker, *incarnation, Fence(fence.0 - 1), 1);
                 // The payload may be on a simulated disk that the reference cannot read.
                 let granted = || Some(machine.allocations().grant_of(*job)?.resources.clone());
@@ -137,10 +137,11 @@ impl ResourceWatch {
         (started, worker, index): (&Job, &Worker, Index),
     ) -> Result<(), Violation> {
         let suits = |worker: &Worker, job: &Job| {
-            worker.takes(&job.class()) && machine.is_large_enough(worker, &job.size())
+            worker.takes(&job.class()) && machine.fits_on_idle_worker(worker, &job.size())
         };
-        let mut sized =
-            ready.iter().filter(|(job, _)| !job.size().is_plain() && suits(worker, job));
+        let mut sized = ready
+            .iter()
+            .filter(|(job, _)| !job.size().is_one_slot_without_needs() && suits(worker, job));
         let Some(&(large, true)) = sized.next() else { return Ok(()) };
         let mut live = machine.workers().filter(|it| it.state == WorkerState::Live);
         let mut running = worker.running.values().filter_map(|id| machine.job(*id));

@@ -15,7 +15,7 @@ use crate::raft::configuration;
 use crate::raft::core::Raft;
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::access::authentication::Freshness;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::violation::Violation;
 use crate::types::{Index, JobId, Level, NodeId, Term};
 
@@ -53,7 +53,7 @@ pub(in crate::sim) struct RevocationChecker {
 
 impl RevocationChecker {
     /// Records that only `token` writes to `job`.
-    pub(in crate::sim) fn attribute(&mut self, job: JobId, token: TokenId) {
+    pub(in crate::sim) fn record_job_token(&mut self, job: JobId, token: TokenId) {
         self.authors.insert(job, token);
     }
 
@@ -134,7 +134,7 @@ impl RevocationChecker {
             }
         }
         self.logs.insert((index, term), log);
-        keep_last(&mut self.logs, ENTRIES_MAX);
+        trim_to_highest_keys(&mut self.logs, ENTRIES_MAX);
         Ok(())
     }
 
@@ -219,7 +219,7 @@ mod tests {
     /// Returns a checker whose log has a submit at index 1 and the revocation at index 2.
     fn after_revocation() -> RevocationChecker {
         let mut checker = RevocationChecker::default();
-        checker.attribute(JOB, token());
+        checker.record_job_token(JOB, token());
         append(&mut checker, (0, 0), 1, submit(JOB)).unwrap();
         append(&mut checker, (1, 1), 1, Command::ChangeKeys(KeyChange::Revoke(token()))).unwrap();
         checker

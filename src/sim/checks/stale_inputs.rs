@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Event;
 use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
-use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId, Level};
 
@@ -45,7 +45,7 @@ impl StaleInputWatch {
                 Event::Ended { .. } | Event::Withdrawn { .. } => {}
             }
         }
-        keep_last(&mut self.0, REMEMBERED_MAX);
+        trim_to_highest_keys(&mut self.0, REMEMBERED_MAX);
         Ok(())
     }
 

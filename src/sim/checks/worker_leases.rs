@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
-use crate::jobs::lease::{LEASE_MS_MIN, stop_times};
-use crate::sim::checks::bounded::keep_last;
+use crate::jobs::lease::{LEASE_MS_MIN, stop_and_kill_offsets_ms};
+use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::types::{Fence, JobId};
 
 /// An outage must end this long before an attempt is due to be stopped.
@@ -44,7 +44,7 @@ impl WorkerLeases {
         self.leases.get(&fence).copied().unwrap_or(LEASE_MS_MIN)
     }
 
-    pub(in crate::sim) fn has_protected(&self) -> bool {
+    pub(in crate::sim) fn has_protected_attempts(&self) -> bool {
         !self.protected.is_empty()
     }
 
@@ -55,7 +55,7 @@ impl WorkerLeases {
     pub(in crate::sim) fn record_lease(&mut self, fence: Fence, lease_ms: u64) {
         if lease_ms > self.lease_ms(fence) {
             self.leases.insert(fence, lease_ms);
-            keep_last(&mut self.leases, LEASES_MAX);
+            trim_to_highest_keys(&mut self.leases, LEASES_MAX);
             self.observations.push(Observation::LeaseGranted(fence, lease_ms));
         }
     }
@@ -74,10 +74,15 @@ impl WorkerLeases {
 
     /// Exposes the attempts that the worker may stop if it hears nothing until `until`. Passing
     /// `u64::MAX` exposes all attempts.
-    pub(in crate::sim) fn expose(&mut self, running: impl Iterator<Item = Fence>, until: u64) {
+    pub(in crate::sim) fn mark_at_risk(
+        &mut self,
+        running: impl Iterator<Item = Fence>,
+        until: u64,
+    ) {
         let silence_ms = until.saturating_sub(self.acknowledged).saturating_add(MARGIN_MS);
         // No simulated job sets its own grace period.
-        let is_over = |lease_ms| stop_times(lease_ms, KILL_AFTER_MS_DEFAULT).0 <= silence_ms;
+        let is_over =
+            |lease_ms| stop_and_kill_offsets_ms(lease_ms, KILL_AFTER_MS_DEFAULT).0 <= silence_ms;
         if !is_over(LEASE_MS_MIN) {
             return;
         }
@@ -89,7 +94,7 @@ impl WorkerLeases {
     }
 
     /// Protects a running attempt if it has a long lease.
-    pub(in crate::sim) fn protect(&mut self, job: JobId, fence: Fence) {
+    pub(in crate::sim) fn protect_if_long_leased(&mut self, job: JobId, fence: Fence) {
         if self.leases.contains_key(&fence)
             && !self.exposed.contains(&fence)
             && self.protected.insert(fence)
@@ -100,7 +105,7 @@ impl WorkerLeases {
 
     /// Starts over after the process has ended.
     pub(in crate::sim) fn reset(&mut self) {
-        self.expose(std::iter::empty(), u64::MAX);
+        self.mark_at_risk(std::iter::empty(), u64::MAX);
         *self = Self { observations: self.take_observations(), ..Self::default() };
     }
 

@@ -194,7 +194,7 @@ impl SimDisk {
     }
 
     /// Counts a mutating call, and returns how much of it takes effect.
-    fn begin_call(state: &mut State) -> io::Result<Extent> {
+    fn begin_mutating_call(state: &mut State) -> io::Result<Extent> {
         match state.pending_fault {
             PendingFault::None => Ok(Extent::Whole),
             PendingFault::CutAfter(0) => {
@@ -319,7 +319,7 @@ impl SimDisk {
     }
 }
 
-fn require_whole(leave: Extent) -> io::Result<()> {
+fn fail_unless_completed(leave: Extent) -> io::Result<()> {
     match leave {
         Extent::Whole => Ok(()),
         Extent::Half => Err(power_off_error()),
@@ -347,7 +347,7 @@ impl Disk for SimDisk {
         if state.full {
             return Err(disk_full_error());
         }
-        require_whole(Self::begin_call(&mut state)?)?;
+        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
         let content = Shared::default();
         state.names.insert(name.into(), Arc::clone(&content));
         Ok(SimFile { disk: self.clone(), content })
@@ -363,7 +363,7 @@ impl Disk for SimDisk {
         if !state.names.contains_key(from) {
             return Err(not_found_error());
         }
-        require_whole(Self::begin_call(&mut state)?)?;
+        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
         if let Some(content) = state.names.remove(from) {
             state.names.insert(to.into(), content);
         }
@@ -372,7 +372,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
-        require_whole(Self::begin_call(&mut state)?)?;
+        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
         state.names.remove(name).map(drop).ok_or_else(not_found_error)
     }
 
@@ -386,7 +386,7 @@ impl Disk for SimDisk {
 
     fn make_dir(&self, _name: &str) -> io::Result<()> {
         // Directories exist only as prefixes of file names.
-        require_whole(Self::begin_call(&mut self.state())?)
+        fail_unless_completed(Self::begin_mutating_call(&mut self.state())?)
     }
 
     fn sync_inner(&self, _name: &str) -> io::Result<()> {
@@ -395,7 +395,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state();
-        require_whole(Self::begin_call(&mut state)?)?;
+        fail_unless_completed(Self::begin_mutating_call(&mut state)?)?;
         let state = &mut *state;
         state.durable_names.clone_from(&state.names);
         Ok(())
@@ -413,24 +413,24 @@ impl DiskFile for SimFile {
         let mut state = self.disk.state();
         state.check_space(&self.content, offset.saturating_add(bytes.len() as u64))?;
         let mut content = lock(&self.content);
-        let leave = SimDisk::begin_call(&mut state)?;
+        let leave = SimDisk::begin_mutating_call(&mut state)?;
         match leave {
             Extent::Whole => content.write(bytes, offset),
             Extent::Half => content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset),
             Extent::Fail => {}
         }
-        require_whole(leave)
+        fail_unless_completed(leave)
     }
 
     fn sync(&self) -> io::Result<()> {
-        let leave = SimDisk::begin_call(&mut self.disk.state())?;
+        let leave = SimDisk::begin_mutating_call(&mut self.disk.state())?;
         let mut content = lock(&self.content);
         match leave {
             Extent::Whole => content.sync(),
             Extent::Half => {}
             Extent::Fail => content.fail_sync(),
         }
-        require_whole(leave)
+        fail_unless_completed(leave)
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -441,7 +441,7 @@ impl DiskFile for SimFile {
         let mut state = self.disk.state();
         state.check_space(&self.content, bytes)?;
         let mut content = lock(&self.content);
-        require_whole(SimDisk::begin_call(&mut state)?)?;
+        fail_unless_completed(SimDisk::begin_mutating_call(&mut state)?)?;
         content.set_len(usize::try_from(bytes).unwrap_or(usize::MAX));
         Ok(())
     }

@@ -41,7 +41,7 @@ impl World {
                 last_record: std::mem::take(&mut node.last_record),
             });
             if let Some(durable) = self.durable.get_mut(node_index(id)) {
-                durable.swap_out();
+                durable.swap_in_empty_disk();
             }
         }
         self.report.new_disks += 1;
@@ -70,7 +70,7 @@ impl World {
             (node.disk, node.in_flight_batch, node.last_record) =
                 (old.disk, old.in_flight_batch, old.last_record);
             if let Some(durable) = self.durable.get_mut(node_index(id)) {
-                durable.swap_back();
+                durable.restore_previous_disk();
             }
         }
     }

@@ -151,7 +151,7 @@ impl Node {
     }
 
     /// Returns the time until its next tick.
-    pub(in crate::sim) fn tick_ms(&self, now: u64) -> u64 {
+    pub(in crate::sim) fn ms_until_next_tick(&self, now: u64) -> u64 {
         let every = self.starved.value_at(now).unwrap_or(self.settings.tick_ms);
         every.max(self.paused_until.saturating_sub(now).min(SLEEP_MS))
     }
@@ -170,7 +170,7 @@ impl Node {
     }
 
     /// Picks the duration of a sync.
-    pub(in crate::sim) fn sync_ms(&mut self, now: u64) -> u64 {
+    pub(in crate::sim) fn random_sync_ms(&mut self, now: u64) -> u64 {
         let max = self.slow.value_at(now).unwrap_or(self.settings.sync_ms_max);
         let done = now + self.throttled.value_at(now).unwrap_or(0) + self.rng.u64(1..=max.max(1));
         done.max(self.hung_until) - now
@@ -185,7 +185,7 @@ impl Node {
     }
 
     /// Decides whether an input waits for the next tick.
-    pub(super) fn should_batch(&mut self, now: u64) -> bool {
+    pub(super) fn should_defer_input(&mut self, now: u64) -> bool {
         let percent = self.settings.batched_percent;
         self.starved.value_at(now).is_some() || percent > 0 && self.rng.u32(0..100) < percent
     }

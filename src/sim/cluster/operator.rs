@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Turns the spare machines off, and starts the operator.
-    pub(in crate::sim) fn begin_with_spares(&mut self) {
+    pub(in crate::sim) fn init_spares_and_operator(&mut self) {
         let founders = self.initial_nodes;
         for node in self.nodes.iter_mut().filter(|node| node.id.0 > founders) {
             (node.name, node.down_reason) = (UNNAMED, Some(SPARE.into()));

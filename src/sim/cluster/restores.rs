@@ -136,7 +136,7 @@ impl Restores {
             (saved.disk.synced_copy(), survivor.head(), survivor.machine.clone())
         };
         // If wrong clocks have moved the log's time into the future, the operator waits.
-        world.now = now.max(machine.wall().0) + self.rng.u64(1_000..60_000);
+        world.now = now.max(machine.applied_wall_time().0) + self.rng.u64(1_000..60_000);
         let (machine, _) =
             machine.rebase(Rebase { now: Millis(world.now), ..Rebase::default() })?;
         let pending = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };

@@ -133,7 +133,7 @@ impl World {
             && self.network.can_reach(now, to, from);
         let there = self.replica(to).is_some();
         if !reaches || !there || !met_anew && !same_peer {
-            self.end_step(from, to, End::Broken);
+            self.retry_or_end_transfer(from, to, End::Broken);
             return Ok(());
         }
         let asleep = self.nodes.get(node_index(to)).map_or(0, |node| node.paused_until);
@@ -146,7 +146,7 @@ impl World {
             Step::NoVerdict => {
                 let decided = self.transfers.in_progress.get(&(from, to));
                 if decided.is_some_and(|transfer| transfer.offset.is_none()) {
-                    self.end_step(from, to, End::Final);
+                    self.retry_or_end_transfer(from, to, End::Final);
                 }
                 Ok(())
             }
@@ -156,7 +156,7 @@ impl World {
                 let file =
                     self.transfers.in_progress.get(&(from, to)).and_then(|it| it.file.as_ref());
                 let end = file.map_or(End::Final, |file| End::Delivered(file.meta.index));
-                self.end_step(from, to, end);
+                self.retry_or_end_transfer(from, to, end);
                 Ok(())
             }
         }
@@ -170,7 +170,7 @@ impl World {
         let dir = node.dir;
         let newest = node.store.as_ref().and_then(|store| store.snapshots().newest());
         let Some(file) = newest.filter(|file| file.meta.index >= index_min) else {
-            self.end_step(from, to, End::Final);
+            self.retry_or_end_transfer(from, to, End::Final);
             return Ok(());
         };
         let meta = file.meta.clone();
@@ -207,8 +207,8 @@ impl World {
         }
         let token = transfer.token;
         match offer {
-            Offer::Held => return self.end_step(from, to, End::Delivered(index)),
-            Offer::Stale(_) => return self.end_step(from, to, End::Final),
+            Offer::Held => return self.retry_or_end_transfer(from, to, End::Delivered(index)),
+            Offer::Stale(_) => return self.retry_or_end_transfer(from, to, End::Final),
             Offer::Wanted => {}
         }
         // The newest offer wins, and any earlier transfer to this node stops.
@@ -220,7 +220,7 @@ impl World {
             .map(|((other, _), _)| *other)
             .collect();
         for other in others {
-            self.end_step(other, to, End::Final);
+            self.retry_or_end_transfer(other, to, End::Final);
         }
         let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return };
         match store.snapshots().begin(&file) {
@@ -232,11 +232,13 @@ impl World {
                 let step = if offset < file.bytes { Step::Chunk } else { Step::Finish };
                 self.schedule_after(after, EventKind::Bulk { from, to, token, step });
             }
-            Ok(_) => self.end_step(from, to, End::Final),
-            Err(error) if error.is_out_of_space() => self.end_step(from, to, End::Final),
+            Ok(_) => self.retry_or_end_transfer(from, to, End::Final),
+            Err(error) if error.is_out_of_space() => {
+                self.retry_or_end_transfer(from, to, End::Final)
+            }
             Err(error) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {error}"));
-                self.end_step(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, End::Broken);
             }
         }
     }
@@ -250,7 +252,7 @@ impl World {
         let chunk_bytes = transfer.chunk_bytes;
         let strays = self.network.should_disrupt_chunk(self.now);
         if strays && self.network.rng.bool() {
-            self.end_step(from, to, End::Broken);
+            self.retry_or_end_transfer(from, to, End::Broken);
             return Ok(());
         }
         let store = |id| self.nodes.get(node_index(id)).and_then(|node| node.store.as_ref());
@@ -265,7 +267,7 @@ impl World {
             }
             Ok(None) => {
                 // A newer snapshot has replaced the one being sent.
-                self.end_step(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, End::Broken);
                 return Ok(());
             }
             Err(error) => return Err(format!("node {from}: its snapshot cannot be read: {error}")),
@@ -291,16 +293,16 @@ impl World {
                 Ok(())
             }
             Err(SnapshotError::OutOfOrder { .. }) if wrong != offset => {
-                self.end_step(from, to, End::Final);
+                self.retry_or_end_transfer(from, to, End::Final);
                 Ok(())
             }
             Err(error) if error.is_out_of_space() => {
-                self.end_step(from, to, End::Final);
+                self.retry_or_end_transfer(from, to, End::Final);
                 Ok(())
             }
             Err(error @ SnapshotError::Io(_)) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {error}"));
-                self.end_step(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, End::Broken);
                 Ok(())
             }
             Err(error) => Err(format!(
@@ -319,7 +321,7 @@ impl World {
             Ok(received) => received,
             Err(why) if SNAPSHOT_IO_FAILED.is_in(&why) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {why}"));
-                self.end_step(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, End::Broken);
                 return Ok(());
             }
             Err(why) => {
@@ -344,7 +346,7 @@ impl World {
     }
 
     /// Retries a transfer, or reports its outcome to the sender.
-    fn end_step(&mut self, from: NodeId, to: NodeId, end: End) {
+    fn retry_or_end_transfer(&mut self, from: NodeId, to: NodeId, end: End) {
         let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return };
         let (token, life, addressee) = (transfer.token, transfer.lives.0, transfer.send.to);
         let outcome = match end {

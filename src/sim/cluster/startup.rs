@@ -128,7 +128,7 @@ impl World {
         node.store = Some(store);
         let turn = Turn { now: Ticks(0), wall: node.wall(now) };
         let mut replica = Replica::new(config, boot, machine, turn);
-        replica.identify_callers(Requester::credential);
+        replica.set_credential_lookup(Requester::credential);
         replica.set_segment_bytes(node.settings.storage.segment_bytes);
         // In other worlds, the random limit on uncommitted bytes stays within reach.
         if self.is_scaled || node.life % 2 == 0 {
@@ -149,7 +149,7 @@ impl World {
             access.on_restart(id);
         }
         self.actors.started(id, now);
-        self.wake_actors();
+        self.schedule_actor_run();
         self.schedule_after(1, EventKind::Tick { node: id, life });
         self.dial_peers(id, life);
         Ok(())
@@ -175,7 +175,7 @@ impl World {
             && !durable.matches_recovered(found, reach)
         {
             // The batch reached the disk, but the completion event was lost.
-            durable.record_log(&batch);
+            durable.record_batch_except_healing(&batch);
             if batch.healed && !found.healing {
                 durable.record_batch(&batch);
                 self.healing_requests.check_healed(id, durable)?;

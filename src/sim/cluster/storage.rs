@@ -167,7 +167,9 @@ impl Store {
             self.batch = Some(batch);
             return Ok(None);
         }
-        if let Err(error) = appended.and_then(|_| self.keeper.record_segment(self.log.segment())) {
+        if let Err(error) =
+            appended.and_then(|_| self.keeper.persist_newest_segment(self.log.segment()))
+        {
             // Any part of the batch may be on disk.
             (self.batch, self.has_failed) = (Some(batch), true);
             return Err(format!("the log cannot be written: {error}"));
@@ -189,7 +191,7 @@ impl Store {
         self.spare.file.is_none()
     }
 
-    pub(in crate::sim) fn prepare(&mut self) {
+    pub(in crate::sim) fn prepare_next_segment(&mut self) {
         if self.spare.file.is_none() {
             let number = self.log.segment() + 1;
             // Ignore a failure here. The same failure is reported later, when the log needs the
@@ -300,7 +302,7 @@ impl Store {
         }
         // The log requests the next segment once the current segment has a durable batch.
         if self.spare.file.is_none() && !self.has_failed {
-            cut_off(&disk, 5, &mut || self.prepare());
+            cut_off(&disk, 5, &mut || self.prepare_next_segment());
         }
         (batch, last_record)
     }
@@ -334,12 +336,12 @@ impl Durable {
     }
 
     /// Replaces this disk with an empty one.
-    pub(in crate::sim) fn swap_out(&mut self) {
+    pub(in crate::sim) fn swap_in_empty_disk(&mut self) {
         self.removed_disk = Some(Box::new(std::mem::take(self)));
     }
 
     /// Puts the previous disk back.
-    pub(in crate::sim) fn swap_back(&mut self) {
+    pub(in crate::sim) fn restore_previous_disk(&mut self) {
         if let Some(old) = self.removed_disk.take() {
             *self = *old;
         }
@@ -347,14 +349,14 @@ impl Durable {
 
     /// Records a durable batch.
     pub(in crate::sim) fn record_batch(&mut self, batch: &Persist) {
-        self.record_log(batch);
+        self.record_batch_except_healing(batch);
         if batch.healed {
             (self.healing, self.lost) = (false, None);
         }
     }
 
     /// Records a batch without its healing mark. A later write stores the mark.
-    pub(super) fn record_log(&mut self, batch: &Persist) {
+    pub(super) fn record_batch_except_healing(&mut self, batch: &Persist) {
         if let Some(hard) = batch.hard_state {
             self.hard = hard;
         }

@@ -28,7 +28,7 @@ impl World {
     pub(in crate::sim) fn tick(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
         let now = self.now;
         let Some(node) = self.node_if_alive(id, life) else { return Ok(()) };
-        let after = node.tick_ms(now);
+        let after = node.ms_until_next_tick(now);
         let sleeps = now < node.paused_until;
         let sealed = if sleeps {
             Ok(())
@@ -66,7 +66,7 @@ impl World {
         let Some(node) = self.node(id).filter(|node| node.replica.is_some()) else { return Ok(()) };
         // A paused node receives all queued inputs together when it wakes.
         node.enqueue(input);
-        if now < node.paused_until || node.should_batch(now) {
+        if now < node.paused_until || node.should_defer_input(now) {
             return Ok(());
         }
         self.run_turns(id)
@@ -74,7 +74,7 @@ impl World {
 
     /// Runs a turn with all queued inputs, and more turns while the replica has work.
     pub(super) fn run_turns(&mut self, id: NodeId) -> Result<(), Violation> {
-        self.record_arrivals(id);
+        self.notify_partial_messages(id);
         loop {
             let Some(node) = self.nodes.get_mut(node_index(id)) else { return Ok(()) };
             let turn = Turn { now: node.ticks(self.now), wall: node.wall(self.now) };
@@ -84,7 +84,7 @@ impl World {
             for (from, (dir, condition)) in std::mem::take(&mut node.conditions) {
                 replica.receive_condition(from, dir, condition);
             }
-            let (condition, cleanup) = (replica.take_condition(), replica.take_cleanup());
+            let (condition, cleanup) = (replica.take_condition_report(), replica.take_cleanup());
             let raft = replica.raft();
             let state = [
                 id.0,
@@ -109,7 +109,7 @@ impl World {
                 node.state = state;
                 if has_old_disk {
                     // A fault may have ended a worker since the workers' last step.
-                    self.actors.pass_observations(&mut self.checks)?;
+                    self.actors.forward_observations(&mut self.checks)?;
                     self.checks.after_turn(id, replica)?;
                     self.expiries.record_detachments(id, life, replica.machine(), self.now);
                 }
@@ -144,7 +144,7 @@ impl World {
         let now = self.now;
         if !output.notices.is_empty() || output.view.is_some() {
             self.actors.noticed(id, output.notices, output.view.as_ref());
-            self.wake_actors();
+            self.schedule_actor_run();
         }
         if let Some(view) = output.view
             && let Some(node) = self.node(id)
@@ -155,7 +155,7 @@ impl World {
             self.oracle.check_written(id, &batch)?;
             let seq = batch.seq;
             let Some(node) = self.node(id) else { return Ok(()) };
-            let after = node.sync_ms(now);
+            let after = node.random_sync_ms(now);
             if let Some(store) = &mut node.store {
                 if store.batch.is_some() {
                     return Err(format!(
@@ -171,11 +171,11 @@ impl World {
             self.send(id, to, message)?;
         }
         for read in output.read_log {
-            let after = self.disk_ms(id);
+            let after = self.random_disk_latency_ms(id);
             self.schedule_after(after, EventKind::Read { node: id, life, read });
         }
         if let Some(image) = output.write_snapshot {
-            let after = self.disk_ms(id) + self.rng.u64(1..60);
+            let after = self.random_disk_latency_ms(id) + self.rng.u64(1..60);
             if let Some(store) = self.node(id).and_then(|node| node.store.as_mut()) {
                 store.image = Some(image);
             }
@@ -216,7 +216,7 @@ impl World {
 
     /// Sends a node's condition to the other nodes, if both ends have a control link.
     fn report_condition(&mut self, from: NodeId, mut condition: Condition) {
-        condition.links.iter_mut().for_each(|links| self.add_arrivals(from, links));
+        condition.links.iter_mut().for_each(|links| self.report_partial_messages(from, links));
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
@@ -235,16 +235,19 @@ impl World {
     /// Returns the bytes that a message takes on the main link, or `None` if it takes the control
     /// link.
     fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
-        if self.replica(from).is_some_and(|it| it.raft().is_urgent(self.node_id_of(to), message)) {
+        if self
+            .replica(from)
+            .is_some_and(|it| it.raft().should_bypass_entries(self.node_id_of(to), message))
+        {
             return None;
         }
         let Message::AppendEntries { entries, .. } = message else { return Some(0) };
         Some(entries.iter().map(|entry| entry.data.len() as u64).sum())
     }
 
-    fn disk_ms(&mut self, id: NodeId) -> u64 {
+    fn random_disk_latency_ms(&mut self, id: NodeId) -> u64 {
         let now = self.now;
-        self.node(id).map_or(1, |node| node.sync_ms(now))
+        self.node(id).map_or(1, |node| node.random_sync_ms(now))
     }
 
     fn send(
@@ -274,7 +277,7 @@ impl World {
         )?;
         self.sampled += 1;
         if self.sampled.is_multiple_of(SAMPLE_ONE_IN) {
-            self.check_power_cut_copy(from)?;
+            self.check_survives_power_cut(from)?;
         }
         if !self.network.can_reach(now, from, to) || self.network.should_drop(now) {
             return Ok(());
@@ -298,7 +301,7 @@ impl World {
     }
 
     /// Simulates a power cut on a copy of the disk. All data that counts as durable must survive.
-    fn check_power_cut_copy(&mut self, id: NodeId) -> Result<(), Violation> {
+    fn check_survives_power_cut(&mut self, id: NodeId) -> Result<(), Violation> {
         let Some(node) = self.nodes.get(node_index(id)) else { return Ok(()) };
         let Some(durable) = self.durable.get(node_index(id)) else { return Ok(()) };
         let copy = node.disk.synced_copy();
@@ -411,7 +414,7 @@ impl World {
     }
 
     /// Deletes the files that a node can do without.
-    pub(in crate::sim) fn clean(
+    pub(in crate::sim) fn delete_spare_files(
         &mut self,
         id: NodeId,
         life: u64,
@@ -428,7 +431,7 @@ impl World {
     }
 
     /// Releases one old segment.
-    pub(in crate::sim) fn release(
+    pub(in crate::sim) fn release_old_segment(
         &mut self,
         id: NodeId,
         life: u64,

@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Tells a node about the incomplete messages that have just advanced.
-    pub(super) fn record_arrivals(&mut self, id: NodeId) {
+    pub(super) fn notify_partial_messages(&mut self, id: NodeId) {
         let is_incomplete = |(link, queue): &(&Connection, &Queue)| {
             link.to == id && !link.is_bulk && queue.sent_bytes > 0
         };
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Adds the incomplete messages on a node's connections to its report.
-    pub(super) fn add_arrivals(&self, id: NodeId, links: &mut Links) {
+    pub(super) fn report_partial_messages(&self, id: NodeId, links: &mut Links) {
         for (link, queue) in self.uplinks.queues.iter().filter(|(link, _)| link.to == id) {
             match link.is_bulk {
                 true => links.snapshot_bytes = Some(queue.offset + queue.sent_bytes),

@@ -266,7 +266,7 @@ impl Live {
 
 impl Last {
     /// Returns whether `attempt` may have been the job's last attempt.
-    fn admits(self, attempt: u32, fence: u64, model: &JobModel) -> bool {
+    fn allows_attempt(self, attempt: u32, fence: u64, model: &JobModel) -> bool {
         let attempts_max = model.attempts_max();
         let reaches =
             |from: Live, runs| from.can_reach(Live { attempt, fence, runs }, attempts_max);
@@ -282,8 +282,8 @@ impl Last {
     }
 
     /// Returns whether `fence` may have been the job's last fence.
-    fn admits_fence(self, fence: u64, model: &JobModel) -> bool {
-        (1..=model.attempts_max()).any(|attempt| self.admits(attempt, fence, model))
+    fn allows_fence(self, fence: u64, model: &JobModel) -> bool {
+        (1..=model.attempts_max()).any(|attempt| self.allows_attempt(attempt, fence, model))
     }
 }
 
@@ -367,7 +367,7 @@ impl JobModel {
                     Status::Completed | Status::Failed => {
                         let ends =
                             |reported| Ending { status, result: Some(result), reported, last };
-                        let fits = |from: Last| from.admits(attempt, fence, self);
+                        let fits = |from: Last| from.allows_attempt(attempt, fence, self);
                         let expired = self.may_expire(at) && (attempt, fence) == (1, 0);
                         if status == Status::Failed
                             && (expired && result == 0 || fits(self.withdrawn_attempt(at)))
@@ -390,7 +390,7 @@ impl JobModel {
                 let is_late = !ending.reported && ending.result == Some(0) && fence != 0;
                 let fits = ending.status == status
                     && (is_late || ending.result.is_none_or(|known| known == result))
-                    && ending.last.admits(attempt, fence, self);
+                    && ending.last.allows_attempt(attempt, fence, self);
                 if fits {
                     let ending = Ending { result: Some(result), last, ..ending };
                     next.push(State::Ended { content, ending });
@@ -505,7 +505,7 @@ impl JobModel {
             }
             (State::Ended { content, ending }, Some(Reported::Applied)) => {
                 // A duplicate of the final report succeeds.
-                if ending.reported && ending.last.admits_fence(fence, self) {
+                if ending.reported && ending.last.allows_fence(fence, self) {
                     let last = match ending.last {
                         Last::From(at) | Last::RanFrom(at) | Last::LostFrom(at) => {
                             Last::Under { fence, attempt_min: at.attempt }

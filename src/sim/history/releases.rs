@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn release_fails_a_limited_job_only_if_it_has_started() {
+    fn release_fails_an_interruption_limited_job_only_if_it_started() {
         let limited = |_| Asks { is_limited: true, ..Asks::default() };
         let ops = [report(RELEASED, Some(Reported::Applied)), read(Status::Failed, 1, RELEASED)];
         assert!(is_legal(limited, true, &ops));

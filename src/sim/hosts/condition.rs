@@ -157,7 +157,7 @@ impl Condition {
     }
 
     /// Returns the kind of finding that explains why no job is accepted.
-    pub(super) fn finding(self) -> Option<&'static str> {
+    pub(super) fn expected_finding_kind(self) -> Option<&'static str> {
         match self {
             Self::HungDisks { .. } => Some(kinds::DISK_STALLED),
             Self::FullDisks { .. } | Self::SmallDisks { .. } => Some(kinds::DISK_FULL),
@@ -166,7 +166,7 @@ impl Condition {
     }
 
     /// Returns whether the finding is required even while jobs are accepted.
-    pub(super) fn is_fault(self) -> bool {
+    pub(super) fn always_requires_finding(self) -> bool {
         matches!(self, Self::HungDisks { .. } | Self::FullDisks { .. })
     }
 

@@ -76,7 +76,7 @@ impl Hosts {
         self.run_for(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
             hosts.condition.advance(&mut hosts.world, since_ms);
             hosts.check_progress(since_ms)?;
-            hosts.check_durations()?;
+            hosts.check_log_time_ignores_steps()?;
             if hosts.start_count() != starts {
                 return Err("a node exited; expected every node to keep running".into());
             }
@@ -86,7 +86,7 @@ impl Hosts {
             Ok(())
         })?;
         Condition::end(&mut self.world);
-        self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_durations())?;
+        self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_log_time_ignores_steps())?;
         self.check_recovery()?;
         backlog::run(&mut self.world, &mut self.rng)
     }
@@ -122,14 +122,17 @@ impl Hosts {
         if since_ms < DEADLINE_MS {
             return Ok(());
         }
-        let is_stuck = self.world.now - self.submitter.accepted_at() > DEADLINE_MS;
+        let is_stuck = self.world.now - self.submitter.last_accepted_at() > DEADLINE_MS;
         if is_stuck && self.condition.allows_progress(&self.world) {
             return Err(format!(
                 "no job was accepted for {DEADLINE_MS} ms; expected progress, because a majority \
                  is healthy"
             ));
         }
-        let Some(kind) = self.condition.finding().filter(|_| is_stuck || self.condition.is_fault())
+        let Some(kind) = self
+            .condition
+            .expected_finding_kind()
+            .filter(|_| is_stuck || self.condition.always_requires_finding())
         else {
             return Ok(());
         };
@@ -142,7 +145,7 @@ impl Hosts {
     }
 
     /// Checks that the log time has not followed a step of the wall clocks.
-    fn check_durations(&self) -> Result<(), Violation> {
+    fn check_log_time_ignores_steps(&self) -> Result<(), Violation> {
         match self.world.leader_machine().map(Machine::now) {
             Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => Err(format!(
                 "the log's time is ahead of real time; expected at most {CLOCK_ERROR_MS_MAX} ms, \
@@ -154,14 +157,15 @@ impl Hosts {
 
     fn check_recovery(&self) -> Result<(), Violation> {
         let now = self.world.now;
-        if now - self.submitter.accepted_at() > CLOCK_ERROR_MS_MAX {
+        if now - self.submitter.last_accepted_at() > CLOCK_ERROR_MS_MAX {
             return Err(format!(
                 "no job was accepted for {CLOCK_ERROR_MS_MAX} ms; expected progress after the \
                  condition ended"
             ));
         }
         let machine = self.world.leader_machine();
-        if machine.is_none_or(|it| it.wall().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX) {
+        if machine.is_none_or(|it| it.applied_wall_time().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX)
+        {
             return Err(
                 "the cluster's time differs from the clocks; expected it to converge after the \
                  condition ended"

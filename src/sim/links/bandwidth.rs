@@ -49,7 +49,7 @@ pub(in crate::sim) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), 
 
 /// One follower's link is slower than the others. It must not cost more than half of the cluster's
 /// rate, and must catch up if its link can carry over half.
-pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> {
+pub(in crate::sim) fn run_slow_follower(trial: &mut Trial) -> Result<(), Violation> {
     let bytes_per_s = random_job_bytes(trial) * JOBS_PER_S;
     let slow = NodeId(trial.leader()?.0 % trial.world.plan.nodes + 1);
     let percent = trial.rng.u64(5..100);

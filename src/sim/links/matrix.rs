@@ -12,7 +12,7 @@ use crate::sim::faults::Nodes;
 use crate::sim::links::{STEP_MS, Trial};
 use crate::sim::violation::Violation;
 use crate::types::NodeId;
-use crate::wire::health::{kinds, largest_linked_set};
+use crate::wire::health::{kinds, largest_fully_connected_set};
 
 const RECOVERY_MS_MAX: u64 = 15_000;
 
@@ -76,7 +76,7 @@ impl Matrix {
         let began = trial.world.now;
         let result = self.check_invariants(trial, began).and_then(|()| match self.has_stalls() {
             true => Ok(false),
-            false => stop_if_approved(trial, to_stop),
+            false => check_approved_stop(trial, to_stop),
         });
         result.map_err(|why| {
             format!("{why} ({} ms into these faults:{self})", trial.world.now - began)
@@ -107,12 +107,12 @@ impl Matrix {
     fn check_invariants(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
         let ids: Vec<NodeId> = trial.ids().collect();
         let faulty: Vec<_> = self.0.iter().map(|(from, to, _)| (*from, *to)).collect();
-        let can_commit = largest_linked_set(&ids, &faulty).len() >= majority(ids.len());
+        let can_commit = largest_fully_connected_set(&ids, &faulty).len() >= majority(ids.len());
         // Dead links alone settle sooner, and `may-stop` must be right by then.
         let lasting_ms = if self.has_stalls() { CONDITION_MS } else { REPORT_MS_MAX };
         for since_ms in (1..=lasting_ms / STEP_MS).map(|step| step * STEP_MS) {
             trial.run_for(STEP_MS)?;
-            let gap_ms = trial.world.now - trial.submitter.accepted_at().max(began);
+            let gap_ms = trial.world.now - trial.submitter.last_accepted_at().max(began);
             if can_commit && since_ms >= RECOVERY_MS_MAX.min(lasting_ms) && gap_ms > GAP_MS_MAX {
                 return Err(format!(
                     "no job was accepted for {gap_ms} ms; expected at most {GAP_MS_MAX} ms, \
@@ -135,16 +135,17 @@ impl Matrix {
 }
 
 /// Checks the third invariant.
-fn stop_if_approved(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, Violation> {
+fn check_approved_stop(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, Violation> {
     let Some(health) = trial.health().filter(|it| it.status.from_leader) else { return Ok(false) };
     let quorum = majority(trial.ids().count());
-    let may_stop = |id: &NodeId| health.voters_without(&[*id], &|_| true).len() >= quorum;
+    let may_stop =
+        |id: &NodeId| health.connected_voters_excluding(&[*id], &|_| true).len() >= quorum;
     let candidates = health.status.leader.into_iter().chain(trial.ids());
     let mut candidates = candidates.filter(|id| to_stop.is_none_or(|wanted| wanted == *id));
     let Some(id) = candidates.find(may_stop) else { return Ok(false) };
     trial.kill(id, FOREVER_MS);
     trial.run_for(STOPPED_MS)?;
-    match trial.world.now - trial.submitter.accepted_at() > GAP_MS_MAX {
+    match trial.world.now - trial.submitter.last_accepted_at() > GAP_MS_MAX {
         true => Err(format!(
             "no job was accepted after node {id} stopped; expected progress, because may-stop \
              approved the stop"

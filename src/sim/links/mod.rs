@@ -34,7 +34,7 @@ pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
     {
         0 => bandwidth::run_very_slow_links(trial),
         1 => bandwidth::restart_on_shared_uplink(trial),
-        2 => bandwidth::slow_follower(trial),
+        2 => bandwidth::run_slow_follower(trial),
         _ => Matrix::random(trial)?.run(trial, None).map(drop),
     });
     trial.map(|(report, ())| Some(report))

@@ -55,12 +55,12 @@ impl<F: DiskFile> Survivor<F> {
         if identity.begun && survey.is_blank() && snapshots.newest().is_none() {
             return Err(OpenError::NoLog.into());
         }
-        survey.check_start(snapshots.reach())?;
+        survey.check_snapshot_covers_start(snapshots.reach())?;
         let mut restore = Restore::new();
         let mut push = |it: &Placed<'_>| restore.push_placed(it).map_err(|why| why.to_string());
         let snapshot = snapshots.load(survey.first_index(), &mut push)?;
         let machine = if snapshot.is_some() { restore.finish()? } else { Machine::new() };
-        let (log, hard, commit_index) = survey.into_readable(disk);
+        let (log, hard, commit_index) = survey.into_read_only_log(disk);
         let last = last_index(&lock(&log).blocks, snapshot.as_ref());
         let commit_index = commit_index.min(last).max(machine.applied_index());
         let (last_term, configuration) =
@@ -97,7 +97,7 @@ impl<F: DiskFile> Survivor<F> {
     }
 
     /// Describes the loss if the end of the log is missing.
-    pub(crate) fn missing_tail(&self) -> Option<&str> {
+    pub(crate) fn missing_tail_description(&self) -> Option<&str> {
         self.missing_tail.as_deref()
     }
 

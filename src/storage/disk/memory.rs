@@ -114,7 +114,7 @@ struct State {
 
 impl State {
     /// Returns the names that a sync of the directory would change.
-    fn changed_names(&self) -> Vec<String> {
+    fn unsynced_names(&self) -> Vec<String> {
         let all = self.names.keys().chain(self.durable_names.keys()).collect_set();
         all.into_iter()
             .filter(|name| self.names.get(*name) != self.durable_names.get(*name))
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Makes the creation or removal of the selected names durable.
-    fn sync_names(&mut self, which: impl Fn(&str) -> bool) {
+    fn sync_dir_entries(&mut self, which: impl Fn(&str) -> bool) {
         self.durable_names.retain(|name, _| !which(name));
         let now = self.names.iter().filter(|(name, _)| which(name));
         self.durable_names.extend(now.map(|(name, content)| (name.clone(), *content)));
@@ -213,7 +213,7 @@ impl Memory {
     pub fn unsynced(&self) -> u32 {
         let state = self.state();
         let files = state.contents.values().filter(|content| !content.dirty.is_empty()).count();
-        let names = state.changed_names().len();
+        let names = state.unsynced_names().len();
         u32::try_from(files + names).unwrap_or(u32::MAX)
     }
 
@@ -234,7 +234,7 @@ impl Memory {
             contents.insert(*number, Content::from_bytes(bytes.clone()));
         }
         let mut names = state.durable_names.clone();
-        for name in state.changed_names() {
+        for name in state.unsynced_names() {
             if !is_kept() {
                 continue;
             }
@@ -380,11 +380,15 @@ impl Disk for Memory {
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
         let inside = format!("{name}/");
-        self.mutate(Call::Name, |state| state.sync_names(|name| name.starts_with(&inside)), |_| {})
+        self.mutate(
+            Call::Name,
+            |state| state.sync_dir_entries(|name| name.starts_with(&inside)),
+            |_| {},
+        )
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.mutate(Call::Name, |state| state.sync_names(|name| !name.contains('/')), |_| {})
+        self.mutate(Call::Name, |state| state.sync_dir_entries(|name| !name.contains('/')), |_| {})
     }
 }
 

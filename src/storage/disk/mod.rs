@@ -176,25 +176,25 @@ impl Directory {
         if let Some(handle) = &*slot {
             return Ok(Arc::clone(handle));
         }
-        let handle = self.open_with_reserve(|| File::open(self.path()))?;
+        let handle = self.open_with_reserved_fds(|| File::open(self.path()))?;
         Ok(Arc::clone(slot.insert(Arc::new(handle))))
     }
 
     /// Continues in a new directory at the same path, after the old one was deleted.
     pub(super) fn recreate(&self) -> io::Result<()> {
         self.make_dir("")?;
-        let handle = self.open_with_reserve(|| File::open(self.path()))?;
+        let handle = self.open_with_reserved_fds(|| File::open(self.path()))?;
         *self.0.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(handle));
         Ok(())
     }
 
     /// Calls `open`, and uses the reserve if needed. Retries the call, because another thread or
     /// process may briefly hold the last descriptor.
-    fn open_with_reserve<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn open_with_reserved_fds<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut waited = Duration::ZERO;
         loop {
             let error = match open() {
-                Err(error) if is_out_of_files(&error) => error,
+                Err(error) if is_out_of_descriptors(&error) => error,
                 opened => return opened,
             };
             if self.reserve().pop().is_some() {
@@ -214,7 +214,7 @@ impl Directory {
     /// Opens a log or snapshot file, and refills the reserve if possible.
     fn open_file(&self, name: &str, options: &OpenOptions) -> io::Result<File> {
         let path = self.path().join(name);
-        let file = self.open_with_reserve(|| options.open(&path))?;
+        let file = self.open_with_reserved_fds(|| options.open(&path))?;
         let mut reserve = self.reserve();
         while reserve.len() < RESERVE_FILES {
             let Ok(place) = File::open(self.path()) else { break };
@@ -228,7 +228,7 @@ impl Directory {
     }
 }
 
-fn is_out_of_files(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     let number = error.raw_os_error();
     number == Some(Errno::MFILE.raw_os_error()) || number == Some(Errno::NFILE.raw_os_error())
 }
@@ -256,7 +256,7 @@ impl Disk for Directory {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self.open_with_reserve(|| fs::read_dir(self.path()))? {
+        for entry in self.open_with_reserved_fds(|| fs::read_dir(self.path()))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -271,7 +271,7 @@ impl Disk for Directory {
     }
 
     fn sync_inner(&self, name: &str) -> io::Result<()> {
-        self.open_with_reserve(|| File::open(self.path().join(name)))?.sync_all()
+        self.open_with_reserved_fds(|| File::open(self.path().join(name)))?.sync_all()
     }
 
     fn sync_dir(&self) -> io::Result<()> {

@@ -161,7 +161,7 @@ impl Names {
         sorted
     }
 
-    fn foreign(&self) -> Option<Foreign> {
+    fn classify_if_no_raftq_files(&self) -> Option<Foreign> {
         let has_own = self.identity || !self.segments.is_empty() || !self.snapshots.is_empty();
         match (has_own, self.others.is_empty()) {
             (true, _) => None,
@@ -175,7 +175,7 @@ impl Names {
 /// [`Foreign`] if the directory does not belong to a node.
 pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
     let names = Names::classify(disk.list()?);
-    if let Some(foreign) = names.foreign() {
+    if let Some(foreign) = names.classify_if_no_raftq_files() {
         return Ok(Err(foreign));
     }
     let mut findings = Vec::new();
@@ -232,7 +232,7 @@ impl Report {
         let survey = match Survey::of(disk, identity.salt) {
             Ok(survey) => survey,
             Err(error) => {
-                self.add_if_new(error);
+                self.add_startup_error_once(error);
                 return false;
             }
         };
@@ -281,7 +281,7 @@ impl Report {
     }
 
     /// Adds a startup error, unless it was already found.
-    fn add_if_new(&mut self, error: OpenError) {
+    fn add_startup_error_once(&mut self, error: OpenError) {
         let finding = if let OpenError::Damaged { file, offset, what } = error {
             Finding::at_offset(Kind::Damage, file, offset, what)
         } else if let OpenError::Io { path, error } = error {

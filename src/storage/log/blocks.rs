@@ -140,11 +140,13 @@ impl Blocks {
     /// Returns the last valid entry in a segment, if any.
     #[must_use]
     pub fn last_in(&self, segment: u64) -> Option<Index> {
-        self.last_through(segment).filter(|block| block.segment == segment).map(|block| block.last)
+        self.last_block_up_to_segment(segment)
+            .filter(|block| block.segment == segment)
+            .map(|block| block.last)
     }
 
     /// Returns the last block in this segment or an earlier segment.
-    pub(super) fn last_through(&self, segment: u64) -> Option<Block> {
+    pub(super) fn last_block_up_to_segment(&self, segment: u64) -> Option<Block> {
         let place = self.blocks.partition_point(|block| block.segment <= segment);
         self.blocks.get(place.checked_sub(1)?).copied()
     }

@@ -320,7 +320,7 @@ impl<D: Disk> Log<D> {
         synced.map_err(fatal)?;
         self.seq += 1;
         self.last_offset = self.offset;
-        self.record_position(batch, self.offset, self.offset + length)?;
+        self.catalogue_batch_position(batch, self.offset, self.offset + length)?;
         self.offset += length;
         Ok(Cost { bytes: length, sync })
     }
@@ -422,7 +422,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Records a batch's position in the catalogue.
-    fn record_position(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
+    fn catalogue_batch_position(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
         let mut catalogue = lock(&self.shared);
         if let Some(meta) = &batch.reset {
             catalogue.blocks.reset(meta.index);
@@ -451,22 +451,23 @@ impl<D: Disk> Log<D> {
     /// files are limited to [`PARKED_MAX`] and 256 MiB. Errors have the same meaning as in
     /// [`Log::append`].
     pub fn release_oldest(&mut self, up_to: Index) -> io::Result<bool> {
-        self.release_one(up_to, true)
+        self.release_or_delete_oldest(up_to, true)
     }
 
     /// Like [`Log::release_oldest`], but keeps no log for followers and no file for reuse. Once no
     /// segment is left to release, each call removes a parked file.
     pub(crate) fn delete_oldest(&mut self, up_to: Index) -> io::Result<bool> {
-        Ok(self.release_one(up_to, false)? || self.remove_parked()?)
+        Ok(self.release_or_delete_oldest(up_to, false)? || self.remove_recyclable_file()?)
     }
 
-    fn release_one(&mut self, up_to: Index, keeps: bool) -> io::Result<bool> {
+    fn release_or_delete_oldest(&mut self, up_to: Index, keeps: bool) -> io::Result<bool> {
         let (number, file, bytes) = {
             let mut catalogue = lock(&self.shared);
             let Some((number, _)) = catalogue.segments.first_key_value() else { return Ok(false) };
             let number = *number;
             // A repair releases the segment even if a backup is reading it. That backup fails.
-            let is_held = catalogue.payloads.is_held(number) && Some(number) > self.retired;
+            let is_held =
+                catalogue.payloads.is_segment_pinned(number) && Some(number) > self.retired;
             if number >= self.number || is_held {
                 return Ok(false);
             }
@@ -509,9 +510,13 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns whether a reader, such as a backup, keeps the oldest segment from being released.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_oldest_segment_pinned(&self) -> bool {
         let catalogue = lock(&self.shared);
-        catalogue.segments.keys().next().is_some_and(|oldest| catalogue.payloads.is_held(*oldest))
+        catalogue
+            .segments
+            .keys()
+            .next()
+            .is_some_and(|oldest| catalogue.payloads.is_segment_pinned(*oldest))
     }
 
     /// Stops writing to a damaged segment, so that the segment can be released after a snapshot.
@@ -553,7 +558,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether the last record's header is still in its file. If an older copy has
     /// overwritten the file, a restart would find a valid but shorter log.
-    pub(super) fn has_last_record(&self) -> bool {
+    pub(super) fn is_last_record_on_disk(&self) -> bool {
         let place = Place { salt: self.salt, segment: self.number };
         read_up_to(&*self.file, self.last_offset, HEADER_BYTES).is_ok_and(|header| {
             let found = read_next(&header, place, self.seq.checked_sub(1));
@@ -563,7 +568,7 @@ impl<D: Disk> Log<D> {
 
     /// Removes one parked file, and returns whether there was one. The directory is not synced,
     /// because such files are removed at startup anyway.
-    pub(super) fn remove_parked(&mut self) -> io::Result<bool> {
+    pub(super) fn remove_recyclable_file(&mut self) -> io::Result<bool> {
         let Some(parked) = self.parked.pop() else { return Ok(false) };
         remove_if_present(&self.disk, &parked.name).map(|()| true)
     }

@@ -65,13 +65,13 @@ impl Payloads {
     }
 
     /// Prevents the release of a segment until the returned guard is dropped.
-    pub(in crate::storage) fn hold(&mut self, segment: u64) -> Pinned {
+    pub(in crate::storage) fn pin_segment(&mut self, segment: u64) -> Pinned {
         let guard = self.holds.get(&segment).and_then(Weak::upgrade).unwrap_or_default();
         self.holds.insert(segment, Arc::downgrade(&guard));
         guard
     }
 
-    pub(in crate::storage) fn is_held(&self, segment: u64) -> bool {
+    pub(in crate::storage) fn is_segment_pinned(&self, segment: u64) -> bool {
         self.holds.get(&segment).is_some_and(|guard| guard.strong_count() > 0)
     }
 

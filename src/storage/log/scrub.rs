@@ -19,7 +19,7 @@ const READ_BYTES: u64 = 256 << 10;
 
 /// Drops the clean pages of segments and snapshots from the page cache. The next reads then come
 /// from the disk.
-pub(crate) fn evict_data_files(directory: &Path) -> io::Result<()> {
+pub(crate) fn evict_data_from_page_cache(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -57,10 +57,11 @@ impl<F: DiskFile> LogScrubber<F> {
 
     /// Returns the snapshot index that allows a segment's release. Returns `None` if the segment is
     /// still being written.
-    pub(crate) fn release_index(&self, segment: u64) -> Option<Index> {
+    pub(crate) fn snapshot_index_for_release(&self, segment: u64) -> Option<Index> {
         let catalogue = lock(&self.catalogue);
         let (newest, _) = catalogue.segments.last_key_value()?;
-        let last = catalogue.blocks.last_through(segment).map_or(Index(0), |block| block.last);
+        let last =
+            catalogue.blocks.last_block_up_to_segment(segment).map_or(Index(0), |block| block.last);
         (*newest > segment).then_some(last)
     }
 
@@ -93,7 +94,7 @@ impl<F: DiskFile> LogScrubber<F> {
         segment: u64,
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> io::Result<()> {
-        let last = lock(&self.catalogue).blocks.last_through(segment);
+        let last = lock(&self.catalogue).blocks.last_block_up_to_segment(segment);
         let end = last.filter(|block| block.segment == segment).map_or(0, |block| block.to);
         let place = Place { salt: self.salt, segment };
         let (mut at, mut wanted) = (0, READ_BYTES);

@@ -115,7 +115,7 @@ impl<'a, F: DiskFile> Writer<'a, F> {
 
     /// Fails if another program has truncated the file. The next write would hide that behind a
     /// hole, and the snapshot would then replace an intact log.
-    pub(super) fn check_length(&self) -> io::Result<()> {
+    pub(super) fn check_not_truncated(&self) -> io::Result<()> {
         if self.file.size()? < self.at {
             return Err(io::Error::other("its file was truncated by another program"));
         }
@@ -123,7 +123,7 @@ impl<'a, F: DiskFile> Writer<'a, F> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.check_length()?;
+        self.check_not_truncated()?;
         self.file.write_at(&self.buffer, self.at)?;
         self.at += self.buffer.len() as u64;
         self.buffer.clear();

@@ -96,7 +96,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Creates an empty file for fetched payloads.
-    pub(crate) fn create_fetched(&self) -> io::Result<FetchedPayloads<D::File>> {
+    pub(crate) fn create_fetched_payloads_file(&self) -> io::Result<FetchedPayloads<D::File>> {
         let file = Arc::new(self.disk.create(FETCHED_NAME)?);
         self.disk.remove(FETCHED_NAME)?;
         let shelf = Arc::new(payload_files::Snapshot::new(&file, FETCHED_NAME.into(), &self.alarm));

@@ -211,7 +211,7 @@ fn write_contents<F: DiskFile>(
     let bytes = writer.write_trailer()?;
     moving.redirect_flushed(bytes);
     file.sync()?;
-    writer.check_length()?;
+    writer.check_not_truncated()?;
     Ok(bytes)
 }
 
@@ -291,7 +291,10 @@ impl<D: Disk> Snapshots<D> {
 
     /// Raises the alarm if a write of a received file failed. If the disk is only full, removes the
     /// file instead.
-    fn check_write<T>(&self, outcome: Result<T, SnapshotError>) -> Result<T, SnapshotError> {
+    fn handle_write_failure<T>(
+        &self,
+        outcome: Result<T, SnapshotError>,
+    ) -> Result<T, SnapshotError> {
         if let Err(error) = &outcome
             && !(error.is_out_of_space() && self.remove_partials().is_ok())
         {
@@ -315,7 +318,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns the sizes of the second newest and the newest file. A missing file has size 0.
-    pub(crate) fn sizes(&self) -> [u64; 2] {
+    pub(crate) fn two_newest_sizes(&self) -> [u64; 2] {
         let state = self.state();
         [1, 0].map(|age| state.known.iter().rev().nth(age).map_or(0, |file| file.bytes))
     }
@@ -463,7 +466,8 @@ impl<D: Disk> Snapshots<D> {
             return Ok(incoming.at);
         }
         *slot = None;
-        let (file, at) = self.check_write(self.prepare(offer).map_err(SnapshotError::Io))?;
+        let (file, at) =
+            self.handle_write_failure(self.open_partial_file(offer).map_err(SnapshotError::Io))?;
         *slot = Some(Incoming {
             file: Arc::new(file),
             offer: offer.clone(),
@@ -474,7 +478,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(at)
     }
 
-    fn prepare(&self, offer: &SnapshotFile) -> io::Result<(D::File, u64)> {
+    fn open_partial_file(&self, offer: &SnapshotFile) -> io::Result<(D::File, u64)> {
         if let Some(keeper) = &self.keeper {
             keeper.rise(offer.meta.configuration.level)?;
         }
@@ -518,7 +522,7 @@ impl<D: Disk> Snapshots<D> {
         if written.is_err() {
             *slot = None;
         }
-        self.check_write(written)
+        self.handle_write_failure(written)
     }
 
     /// Finishes a transfer: verifies the file, passes each record to `push`, and renames the file
@@ -540,12 +544,12 @@ impl<D: Disk> Snapshots<D> {
         match checked {
             Ok(found) => incoming.offer = found,
             Err(error) => {
-                self.check_write(self.disk.remove(&name).map_err(SnapshotError::Io))?;
+                self.handle_write_failure(self.disk.remove(&name).map_err(SnapshotError::Io))?;
                 return Err(error);
             }
         }
         let meta = incoming.offer.meta.clone();
-        self.check_write(self.rename_into_place(&name, incoming)).map(|()| meta)
+        self.handle_write_failure(self.rename_into_place(&name, incoming)).map(|()| meta)
     }
 
     /// Durably renames a verified file.

@@ -17,7 +17,7 @@ pub(super) async fn unchanged_elements_warning(call: &Call, ids: &[JobId]) -> Op
 }
 
 /// Adds a header to the empty output or result of an array.
-pub(super) async fn add_elements_header(call: &Call, id: JobId, response: &mut Response) {
+pub(super) async fn add_array_hint_header(call: &Call, id: JobId, response: &mut Response) {
     let text = first_array(call, &[id]).await.map(|id| {
         format!(
             "this job is an array: GET jobs?batch={id} lists its elements, and GET \

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::format::fields::{deserialize_needs, from_str, one_or_many, whole_number};
+use crate::format::fields::{deserialize_needs, deserialize_whole_number, from_str, one_or_many};
 use crate::format::job_options::{JobOptions, Priority};
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
@@ -136,7 +136,7 @@ pub(super) async fn submit(
         })?);
     }
     let mut checks = Vec::new();
-    for check in new.iter().filter_map(Request::for_needs_check) {
+    for check in new.iter().filter_map(Request::resource_check_for_job) {
         if checks.len() < CHECKS_MAX && !checks.contains(&check) {
             checks.push(check);
         }
@@ -150,7 +150,7 @@ pub(super) async fn submit(
     if !jobs.iter().any(|job| job.created) {
         checks.clear();
     }
-    let warning = jobs::first_warning(&call, checks).await;
+    let warning = jobs::first_unmet_needs_warning(&call, checks).await;
     Ok(Json::new(&SubmitResults { jobs, warning }))
 }
 
@@ -192,7 +192,7 @@ pub(super) struct Results<'a> {
     warning: Option<String>,
 }
 
-fn results_of<'a, T>(
+fn per_job_results<'a, T>(
     ids: &[JobId],
     results: &'a [Result<T, Refusal>],
     word: impl Fn(&T) -> &'static str,
@@ -208,7 +208,7 @@ pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'st
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
     let results = call.client().cancel(&ids).await?;
-    Ok(Json::new(&results_of(&ids, &results, |status| status.as_str())))
+    Ok(Json::new(&per_job_results(&ids, &results, |status| status.as_str())))
 }
 
 /// Declares a body with ids, its own keys, and the keys that correct a job. `#[serde(flatten)]`
@@ -228,7 +228,7 @@ macro_rules! correcting_body {
             #[schemars(with = "Option<Amounts>")]
             need: Option<Vec<NeedList>>,
             /// The new number of slots.
-            #[serde(default, deserialize_with = "whole_number")]
+            #[serde(default, deserialize_with = "deserialize_whole_number")]
             slots: Option<u32>,
             /// The new time limit for one attempt, such as `2h`, or `none`.
             #[serde(default, rename = "job-timeout", alias = "job_timeout")]
@@ -236,7 +236,7 @@ macro_rules! correcting_body {
             #[schemars(with = "Option<String>")]
             job_timeout: Option<TimeLimit>,
             /// The new priority.
-            #[serde(default, deserialize_with = "whole_number")]
+            #[serde(default, deserialize_with = "deserialize_whole_number")]
             priority: Option<Priority>,
             /// The tags that replace the job's tags. An empty list removes them.
             #[serde(default, alias = "tags", deserialize_with = "one_or_many")]
@@ -278,9 +278,9 @@ pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'s
     let correction = body.correction()?;
     let results = call.client().retry_corrected(&ids, &correction, mode).await?;
     let retried = succeeded_ids(&ids, &results);
-    let stale = StaleShape::new(&call.client().stale_results(&retried).await);
-    let warning = size_warning(&call, &retried, &correction).await;
-    Ok(Json::new(&Results { stale, warning, ..results_of(&ids, &results, |()| "pending") }))
+    let stale = StaleShape::new(&call.client().jobs_with_stale_inputs(&retried).await);
+    let warning = oversized_job_warning(&call, &retried, &correction).await;
+    Ok(Json::new(&Results { stale, warning, ..per_job_results(&ids, &results, |()| "pending") }))
 }
 
 pub(super) async fn update(
@@ -294,16 +294,20 @@ pub(super) async fn update(
         return Err(Refusal::invalid(fault));
     }
     let (results, arrays) = call.client().update_jobs(&ids, &correction).await?;
-    let warning = size_warning(&call, &succeeded_ids(&ids, &results), &correction).await;
+    let warning = oversized_job_warning(&call, &succeeded_ids(&ids, &results), &correction).await;
     let warning = warning.or(arrays.iter().find(|it| it.skipped > 0).map(ToString::to_string));
-    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
+    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "pending") }))
 }
 
 fn succeeded_ids(ids: &[JobId], results: &[Result<(), Refusal>]) -> Vec<JobId> {
     ids.iter().zip(results).filter(|(_, result)| result.is_ok()).map(|(id, _)| *id).collect()
 }
 
-async fn size_warning(call: &Call, changed: &[JobId], correction: &Correction) -> Option<String> {
+async fn oversized_job_warning(
+    call: &Call,
+    changed: &[JobId],
+    correction: &Correction,
+) -> Option<String> {
     let first = changed.first().copied().filter(|_| !correction.is_empty())?;
     call.client().size_warning(first).await
 }
@@ -313,7 +317,7 @@ pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'s
     let ids = parse_ids(&body.ids)?;
     let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().run_now(&ids).await?;
-    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
+    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "pending") }))
 }
 
 pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
@@ -321,5 +325,5 @@ pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'sta
     let ids = parse_ids(&body.ids)?;
     let warning = arrays::unchanged_elements_warning(&call, &ids).await;
     let results = call.client().purge(&ids).await?;
-    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "purged") }))
+    Ok(Json::new(&Results { warning, ..per_job_results(&ids, &results, |()| "purged") }))
 }

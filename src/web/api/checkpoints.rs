@@ -55,7 +55,7 @@ pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Json<Empty>,
     let id: JobId = call.name()?;
     call.query.end()?;
     let write = CheckpointWrite {
-        value: value(body.value, body.value_base64)?,
+        value: decode_checkpoint_value(body.value, body.value_base64)?,
         duration_ms: body.duration_ms.map(|ms| ms.0),
         ..CheckpointWrite::new((id, Fence(body.fence.0)), Operation::SaveStep, &body.name)
     };
@@ -88,7 +88,7 @@ pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Emp
     let attempt = (call.name()?, Fence(body.fence.0));
     call.query.end()?;
     let write = CheckpointWrite {
-        value: value(body.value, body.value_base64)?,
+        value: decode_checkpoint_value(body.value, body.value_base64)?,
         version: body.version.map_or(1, |version| version.0),
         ..CheckpointWrite::new(attempt, Operation::SaveCursor, &body.name)
     };
@@ -107,7 +107,7 @@ async fn save(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusa
     Ok(Json::new(&Empty {}))
 }
 
-fn value(text: Option<String>, base64: Option<String>) -> Result<Bytes, Refusal> {
+fn decode_checkpoint_value(text: Option<String>, base64: Option<String>) -> Result<Bytes, Refusal> {
     match (text, base64) {
         (Some(_), Some(_)) => {
             Err(Refusal::invalid("specify only one of `value` and `value_base64`"))

@@ -10,7 +10,7 @@ use crate::format::values;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::Status;
 use crate::net::auth::job_token::AttemptId;
-use crate::net::session::job::read_elements;
+use crate::net::session::job::read_array_element_inputs;
 use crate::types::{Fence, JobId, QueueName};
 use crate::web::api::jobs::{self, AcceptedShape, JobBody};
 use crate::web::api::responses::{Created, Json};
@@ -124,7 +124,7 @@ pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal>
     };
     call.query.end()?;
     let reply = match AttemptId::from_pass(&call.pass) {
-        Some(attempt) => read_elements(&call.ctx, attempt, request).await?,
+        Some(attempt) => read_array_element_inputs(&call.ctx, attempt, request).await?,
         None => call.ask(Request::ReadInputs(request)).await?,
     };
     let Reply::Inputs(page) = reply else { return Err(misplaced()) };

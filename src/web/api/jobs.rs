@@ -12,7 +12,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
-use crate::format::schema::keep_null;
+use crate::format::schema::mark_keys_nullable;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
@@ -97,7 +97,11 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     call.query.end()?;
     let Filter { batch, status, after, limit, newest, previews, .. } = filter;
     let members = Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
-    rights::check_list(&call.pass, filter.queue.as_ref(), batch.is_some() && filter == members)?;
+    rights::authorize_job_listing(
+        &call.pass,
+        filter.queue.as_ref(),
+        batch.is_some() && filter == members,
+    )?;
     let filter = Filter { by_submission, ..filter };
     Read::new(&call.ctx, consistency, move |machine| {
         if let Some(fault) = machine.cursor_error(&filter) {
@@ -128,7 +132,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         visible_job(machine, id, Some(&*call.pass))?;
         let mut job = JobShape::from_record(&job_record(machine, id)?);
         if is_minimal {
-            job.minimize();
+            job.drop_bulky_fields();
         }
         Ok(job)
     })
@@ -150,7 +154,7 @@ async fn wait_for(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal>
     jobs.pop().ok_or_else(misplaced)?.map(drop)
 }
 
-pub(super) async fn why(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
+pub(super) async fn get_wait_reasons(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
     let id: JobId = call.name()?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
@@ -168,7 +172,7 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let id: JobId = call.name()?;
     let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
-    let job = call.client().completed_job(id).await?;
+    let job = call.client().get_job_if_completed(id).await?;
     if job.is_stdout_cut() && !partial {
         let text =
             format!("{}; add ?partial=true to get the partial result", job.truncation_message());
@@ -180,7 +184,7 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
         response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
     }
     if job.members.is_some() {
-        arrays::add_elements_header(&call, id, &mut response).await;
+        arrays::add_array_hint_header(&call, id, &mut response).await;
     }
     Ok(ResultBytes(response))
 }
@@ -216,7 +220,7 @@ impl Input for JobBody {
 
 /// An accepted job. If the request waited, the response also has the job's keys.
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Submitted", transform = keep_null)]
+#[schemars(rename = "Submitted", transform = mark_keys_nullable)]
 pub(super) struct AcceptedShape {
     #[serde(flatten)]
     job: Option<JobShape>,
@@ -274,10 +278,10 @@ async fn submit(
     call.query.end()?;
     let job = build_job(asked, id)?;
     call.reserve(job.memory())?;
-    let check = Request::for_needs_check(&job);
+    let check = Request::resource_check_for_job(&job);
     let submitted = call.client().submit(job).await?;
     // An existing job may have other needs by now, or have finished.
-    let warning = first_warning(&call, check.filter(|_| submitted.created)).await;
+    let warning = first_unmet_needs_warning(&call, check.filter(|_| submitted.created)).await;
     let Some(wait) = wait else {
         return Ok(AcceptedShape::with_warning(&submitted, None, warning));
     };
@@ -291,8 +295,9 @@ async fn submit(
     Ok(AcceptedShape::with_warning(&submitted, Some(JobShape::whole(&job)), warning))
 }
 
-/// Makes checks from [`Request::for_needs_check`]. The jobs are accepted even if a check fails.
-pub(super) async fn first_warning(
+/// Makes checks from [`Request::resource_check_for_job`]. The jobs are accepted even if a check
+/// fails.
+pub(super) async fn first_unmet_needs_warning(
     call: &Call,
     checks: impl IntoIterator<Item = Request>,
 ) -> Option<String> {

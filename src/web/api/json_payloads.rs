@@ -20,7 +20,7 @@ pub(super) struct WithPayload<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayload<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.object_with(parse_one).await.map(Self)
+        call.parse_object_with(parse_one).await.map(Self)
     }
 }
 
@@ -31,7 +31,7 @@ pub(super) struct WithPayloads<T>(pub(super) T);
 
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T> {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        call.object_with(parse_many).await.map(Self)
+        call.parse_object_with(parse_many).await.map(Self)
     }
 }
 
@@ -39,7 +39,7 @@ fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     let quoted = quote_values(body, |text| payload_of(text).map(|payload| vec![payload]));
     let body = quoted.as_ref().map_or(body, String::as_bytes);
     // serde buffers the flattened keys of a cron.
-    input_limits::check_tree(body).map_err(serde_json::Error::custom)?;
+    input_limits::check_json_tree_limits(body).map_err(serde_json::Error::custom)?;
     parse_json(body)
 }
 
@@ -102,7 +102,7 @@ fn jobs_of(body: &str) -> Option<Vec<&str>> {
     let mut rest = member_text(body, "jobs")?.strip_prefix('[')?;
     let mut jobs = Vec::new();
     loop {
-        let (job, behind) = raw_value(rest)?;
+        let (job, behind) = split_first_json_value(rest)?;
         jobs.push(job);
         let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(jobs) };
         rest = next;
@@ -119,7 +119,7 @@ fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = object.trim_start().strip_prefix('{')?;
     loop {
         let (key, behind) = leading_value::<String>(rest)?;
-        let (value, behind) = raw_value(behind.trim_start().strip_prefix(':')?)?;
+        let (value, behind) = split_first_json_value(behind.trim_start().strip_prefix(':')?)?;
         if key == name {
             return Some(value);
         }
@@ -128,7 +128,7 @@ fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Splits off the text of the first value.
-fn raw_value(text: &str) -> Option<(&str, &str)> {
+fn split_first_json_value(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_start();
     let (IgnoredAny, behind) = leading_value(text)?;
     // `strip_suffix` would compare the whole remainder, which makes a list quadratic.
@@ -149,11 +149,11 @@ mod tests {
     #[derive(Debug, Default, serde::Deserialize)]
     #[serde(default)]
     struct Counted {
-        #[serde(deserialize_with = "count", rename = "number")]
+        #[serde(deserialize_with = "deserialize_and_count", rename = "number")]
         _number: u8,
     }
 
-    fn count<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
+    fn deserialize_and_count<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
         PARSED.set(PARSED.get() + 1);
         serde::Deserialize::deserialize(from)
     }

@@ -70,7 +70,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
     let collection = route.path.split(['/', ':']).next().unwrap_or_default();
     let mut operation = Operation::new(schemas);
     for rest in route.path.split('{').skip(1) {
-        let parameter = parameters::in_path(collection)
+        let parameter = parameters::path_parameter_for(collection)
             .filter(|parameter| rest.split('}').next() == Some(parameter.name))
             .ok_or_else(|| format!("the parameter in {} is not described", route.path))?;
         operation.parameter("path", &parameter);

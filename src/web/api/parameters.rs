@@ -15,7 +15,7 @@ const fn typed_parameter<T: JsonSchema>(name: &'static str, about: &'static str)
 }
 
 /// Returns the parameter in a route's path, which is determined by the path's first segment.
-pub(super) fn in_path(collection: &str) -> Option<Parameter> {
+pub(super) fn path_parameter_for(collection: &str) -> Option<Parameter> {
     Some(match collection {
         "jobs" => typed_parameter::<JobId>("id", "The job's id."),
         "batches" => typed_parameter::<JobId>("id", "The id of the batch and of its callback."),

@@ -46,7 +46,7 @@ pub(super) const ROUTES: &[Route] = routes! {
         "putJob", "Submit a job with a client-chosen id. Safe to retry.";
     GET "jobs/{id}" [WAIT] => jobs::get, Queue,
         "getJob", "Get a job. If `wait` is set, first wait up to that long for it to finish.";
-    GET "jobs/{id}/why" => jobs::why, Queue,
+    GET "jobs/{id}/why" => jobs::get_wait_reasons, Queue,
         "explainJob", "Explain a job's status.";
     GET "jobs/{id}/output" [FOLLOW, FULL] => output::get, Queue,
         "getJobOutput", "Get or stream a job's output.";
@@ -118,9 +118,9 @@ pub(super) const ROUTES: &[Route] = routes! {
         "reportJobs", "Report finished attempts, and optionally get the next jobs.";
     POST "workers/{name}:release" => workers::release, Work,
         "releaseJobs", "Release jobs back to their queues.";
-    POST "workers/{name}:await-log-reads" => workers::live_logs::await_reads, Work,
+    POST "workers/{name}:await-log-reads" => workers::live_logs::long_poll_output_reads, Work,
         "awaitLogReads", "Wait until somebody reads the log of a running attempt.";
-    POST "workers/{name}:answer-log-read" => workers::live_logs::answer, Work,
+    POST "workers/{name}:answer-log-read" => workers::live_logs::post_output_answer, Work,
         "answerLogRead", "Send a piece of a running attempt's log to its reader.";
 
     GET "crons" => crons::list, All,
@@ -168,7 +168,7 @@ fn openapi_text() -> Result<Bytes, String> {
 }
 
 /// Matches a path against a route, and returns the decoded path parameters.
-fn matches(route: &str, path: &str) -> Option<Vec<String>> {
+fn match_path_parameters(route: &str, path: &str) -> Option<Vec<String>> {
     let mut named = Vec::new();
     let (mut wanted, mut given) = (route.split('/'), path.split('/'));
     loop {
@@ -196,7 +196,7 @@ fn matches(route: &str, path: &str) -> Option<Vec<String>> {
 pub(in crate::web) async fn respond(mut call: Call, path: &str) -> Response {
     let mut methods = Vec::new();
     for route in ROUTES {
-        let Some(named) = matches(route.path, path) else { continue };
+        let Some(named) = match_path_parameters(route.path, path) else { continue };
         if route.method == call.method.as_str() {
             if let Err(refusal) = route.access.check(&call.pass) {
                 return response::with_connection_close(response::refused(&refusal));
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn paths_match_their_routes() {
-        let named = |route, path| matches(route, path).map(|named| named.join(","));
+        let named = |route, path| match_path_parameters(route, path).map(|named| named.join(","));
         assert_eq!(named("jobs", "jobs"), Some(String::new()));
         assert_eq!(named("jobs/{id}/why", "jobs/0192/why"), Some("0192".into()));
         assert_eq!(

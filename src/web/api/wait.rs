@@ -83,7 +83,7 @@ pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Ref
         }
     }
     if prefers_minimal(&call) {
-        waited.jobs.iter_mut().for_each(JobShape::minimize);
+        waited.jobs.iter_mut().for_each(JobShape::drop_bulky_fields);
     }
     Ok(Json::new(&waited))
 }

@@ -28,7 +28,7 @@ pub(super) async fn retry(
     let id: JobId = call.name()?;
     call.query.end()?;
     let count = call.client().retry_workflow(id).await?;
-    let stale = call.client().stale_results(&[id]).await;
+    let stale = call.client().jobs_with_stale_inputs(&[id]).await;
     Ok(Json::new(&WorkflowChangedShape::new(id, count, &stale)))
 }
 

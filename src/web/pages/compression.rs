@@ -18,7 +18,7 @@ use crate::wire::message::Refusal;
 ///
 /// A page repeats its search text next to job data, so its compressed size would reveal that data
 /// to a site that can make the browser send requests (BREACH).
-pub(super) fn is_accepted(request: &HeaderMap) -> bool {
+pub(super) fn may_compress_response(request: &HeaderMap) -> bool {
     let is_foreign =
         request.get("sec-fetch-site").is_some_and(|it| it != "same-origin" && it != "none");
     let lines = request.get_all(ACCEPT_ENCODING).into_iter().filter_map(|it| it.to_str().ok());
@@ -72,7 +72,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT_ENCODING, HeaderValue::from_static(codings));
             headers.insert("sec-fetch-site", HeaderValue::from_static(site));
-            assert_eq!(is_accepted(&headers), expected, "{codings} {site}");
+            assert_eq!(may_compress_response(&headers), expected, "{codings} {site}");
         }
     }
 }

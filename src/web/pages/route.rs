@@ -30,7 +30,7 @@ pub(in crate::web) async fn respond(call: Call, backlog: Arc<BacklogHistory>) ->
         return assets::respond(hash, name);
     }
     let frame = Frame::new(&call);
-    let may_compress = compression::is_accepted(&call.headers);
+    let may_compress = compression::may_compress_response(&call.headers);
     let page = page(call, &segments, backlog).await;
     let page = page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal));
     if may_compress { compression::compress(page).await } else { page }

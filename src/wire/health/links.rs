@@ -7,7 +7,10 @@ use crate::wire::message::NodeStatus;
 
 /// Returns the largest set of `voters` without a broken link among them. Of several such sets, the
 /// one with the earliest voters wins.
-pub(crate) fn largest_linked_set(voters: &[NodeId], broken: &[(NodeId, NodeId)]) -> Vec<NodeId> {
+pub(crate) fn largest_fully_connected_set(
+    voters: &[NodeId],
+    broken: &[(NodeId, NodeId)],
+) -> Vec<NodeId> {
     let voters = voters.get(..VOTERS_MAX).unwrap_or(voters);
     let Some((first, rest)) = voters.split_first().filter(|_| !broken.is_empty()) else {
         return voters.to_vec();
@@ -15,9 +18,9 @@ pub(crate) fn largest_linked_set(voters: &[NodeId], broken: &[(NodeId, NodeId)])
     let is_linked =
         |id: &NodeId| !broken.contains(&(*first, *id)) && !broken.contains(&(*id, *first));
     let neighbours: Vec<NodeId> = rest.iter().copied().filter(is_linked).collect();
-    let mut with_first = largest_linked_set(&neighbours, broken);
+    let mut with_first = largest_fully_connected_set(&neighbours, broken);
     with_first.insert(0, *first);
-    let without_first = largest_linked_set(rest, broken);
+    let without_first = largest_fully_connected_set(rest, broken);
     if without_first.len() > with_first.len() { without_first } else { with_first }
 }
 
@@ -25,7 +28,7 @@ impl Health {
     /// Returns the most voters that would work together without `stopped`, according to a leader's
     /// status. A voter counts only if it is in sync, has no problem of its own, and satisfies
     /// `is_fit`.
-    pub(crate) fn voters_without(
+    pub(crate) fn connected_voters_excluding(
         &self,
         stopped: &[NodeId],
         is_fit: &dyn Fn(&NodeStatus) -> bool,
@@ -40,15 +43,15 @@ impl Health {
         let counts = |node: &&NodeStatus| {
             !stopped.contains(&node.id)
                 && is_in_sync(node.id)
-                && self.problem_of(node.id).is_none()
+                && self.node_local_problem(node.id).is_none()
                 && is_fit(node)
         };
         let voters: Vec<NodeId> = self.status.voters().filter(counts).map(|it| it.id).collect();
-        largest_linked_set(&voters, &broken)
+        largest_fully_connected_set(&voters, &broken)
     }
 
     /// Returns a problem of a running node itself, as opposed to its links to other followers.
-    pub(crate) fn problem_of(&self, id: NodeId) -> Option<&Finding> {
+    pub(crate) fn node_local_problem(&self, id: NodeId) -> Option<&Finding> {
         let is_own = |kind: &str| ![kinds::UNREACHABLE, kinds::LINK_DOWN].contains(&kind);
         self.findings.iter().find(|it| it.is_problem && it.node == Some(id) && is_own(&it.kind))
     }
@@ -59,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn largest_linked_set_matches_brute_force() {
+    fn largest_fully_connected_voter_set_matches_brute_force() {
         let voters = [1, 2, 3, 4, 5].map(NodeId);
         let pairs: Vec<_> = (1..=5).flat_map(|a| (1..a).map(move |b| (a, b))).collect();
         for mask in 0..1_u32 << pairs.len() {
@@ -68,7 +71,7 @@ mod tests {
             let is_linked =
                 |has: &dyn Fn(NodeId) -> bool| !broken.iter().any(|(a, b)| has(*a) && has(*b));
             let subsets = (0..32_u32).filter(|set| is_linked(&|id| set >> (id.0 - 1) & 1 == 1));
-            let found = largest_linked_set(&voters, &broken);
+            let found = largest_fully_connected_set(&voters, &broken);
             assert!(is_linked(&|id| found.contains(&id)), "{found:?} with {broken:?}");
             assert_eq!(Some(found.len()), subsets.map(|set| set.count_ones() as usize).max());
         }

@@ -19,7 +19,7 @@ use crate::wire::{named, reads};
 
 pub(crate) use finding::{Finding, kinds};
 #[cfg(feature = "server")]
-pub(crate) use links::largest_linked_set;
+pub(crate) use links::largest_fully_connected_set;
 
 /// A cluster's status and findings, as one node sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,11 +31,13 @@ pub(crate) struct Health {
 
 #[derive(Serialize, Deserialize)]
 struct FindingsBody {
-    #[serde(default, deserialize_with = "some_list")]
+    #[serde(default, deserialize_with = "deserialize_some_findings")]
     findings: Option<Vec<Finding>>,
 }
 
-fn some_list<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<Finding>>, D::Error> {
+fn deserialize_some_findings<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Vec<Finding>>, D::Error> {
     list(from).map(Some)
 }
 
@@ -67,7 +69,7 @@ impl Health {
     pub(super) fn encode(status: &ClusterStatus, findings: &[Finding]) -> Bytes {
         let findings = named::encode(&FindingsBody { findings: Some(findings.to_vec()) });
         let mut body = BytesMut::new();
-        reads::add_pair(&named::encode(status), &findings, &mut body);
+        reads::merge_encoded_maps(&named::encode(status), &findings, &mut body);
         body.freeze()
     }
 

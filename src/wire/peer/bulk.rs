@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::msgpack::{PackError, Reader};
 use crate::types::Term;
-use crate::wire::error::{WireError, check_count, check_header, kind_name};
+use crate::wire::error::{WireError, check_count, check_header, checked_kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
 use crate::wire::positional::{Body, expect_array, read_bytes16, read_meta};
@@ -113,7 +113,7 @@ impl BulkMessage {
 
     /// Decodes a frame. A chunk's data is a slice of the frame, and is limited to [`CHUNK_BYTES`].
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_bulk, "a frame of the bulk lane")?;
+        let name = checked_kind_name(frame, kind::is_bulk, "a frame of the bulk lane")?;
         check_header(frame)?;
         let message =
             read(frame.kind, &frame.body).map_err(|error| WireError::Body { name, error })?;

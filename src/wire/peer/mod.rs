@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use crate::msgpack::{PackError, Reader};
 use crate::raft::message::{AppendOutcome, Entry, EntryKind, Message};
 use crate::types::{Index, Millis, Term};
-use crate::wire::error::{WireError, check_flags, kind_name};
+use crate::wire::error::{WireError, check_flags, checked_kind_name};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HEADER_BYTES};
 use crate::wire::kind;
 use crate::wire::positional::{Body, expect_array, read_bytes16, read_index, read_meta, read_term};
@@ -170,7 +170,7 @@ impl PeerMessage {
     }
 
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_peer, "a Raft message")?;
+        let name = checked_kind_name(frame, kind::is_peer, "a Raft message")?;
         check_flags(frame)?;
         Self::read(frame).map_err(|error| WireError::Body { name, error })
     }

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::msgpack::{PackError, Reader};
 use crate::types::JobId;
-use crate::wire::error::{WireError, check_header, kind_name};
+use crate::wire::error::{WireError, check_header, checked_kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
 use crate::wire::positional::{Body, expect_array, read_bytes16};
@@ -58,7 +58,7 @@ impl RepairMessage {
 
     /// Decodes a frame. A payload is a slice of the frame.
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_repair, "a repair message")?;
+        let name = checked_kind_name(frame, kind::is_repair, "a repair message")?;
         check_header(frame)?;
         Self::read(frame).map_err(|error| WireError::Body { name, error })
     }

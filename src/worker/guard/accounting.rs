@@ -73,7 +73,7 @@ impl Accounting {
 
     /// Returns a child's peak resident memory, if it is the child's own. The kernel starts that
     /// figure at the guard's, because the child began in the guard's memory.
-    fn peak_of(&self, reaped: &Reaped) -> Option<u64> {
+    fn peak_rss_if_above_guard(&self, reaped: &Reaped) -> Option<u64> {
         // The kernel's counters are approximate.
         let exceeds = |own: u64| reaped.resident_bytes_max > own.saturating_add(own / 8);
         if !exceeds(self.own_peak_bytes.load(Ordering::Relaxed)) {
@@ -97,7 +97,7 @@ pub(super) struct Account<'a> {
 
 impl Account<'_> {
     pub(super) fn on_started(&self, pid: Pid) {
-        let cgroup = self.cgroup.as_ref().and_then(Cgroup::memory_path);
+        let cgroup = self.cgroup.as_ref().and_then(Cgroup::path_if_memory_controlled);
         let limit_bytes = self.start.memory_limit_bytes.filter(|_| cgroup.is_none());
         self.shared.meters.open(self.start.fence, pid, cgroup, limit_bytes);
     }
@@ -113,15 +113,20 @@ impl Account<'_> {
         let cgroup = self.cgroup.as_ref();
         let cpu_ms = cgroup.map_or(self.reading.cpu_ms, Cgroup::cpu_ms);
         self.usage.cpu_ms = Some(reaped.cpu_ms.max(cpu_ms));
-        let left_bytes = cgroup.and_then(Cgroup::files_bytes);
-        self.usage.peak_memory_bytes =
-            self.unsampled_peak(reaped).max(self.reading.peak_memory_bytes).max(left_bytes);
+        let left_bytes = cgroup.and_then(Cgroup::in_memory_file_bytes);
+        self.usage.peak_memory_bytes = self
+            .estimate_peak_between_samples(reaped)
+            .max(self.reading.peak_memory_bytes)
+            .max(left_bytes);
     }
 
     /// Estimates a peak between two samples. The kernel's figure includes mapped files, which no
     /// limit counts. Page faults bound the rest, because one fault maps many pages of a file.
-    fn unsampled_peak(&self, reaped: &Reaped) -> Option<u64> {
-        let bytes = self.shared.peak_of(reaped)?.saturating_sub(self.reading.mapped_files_bytes);
+    fn estimate_peak_between_samples(&self, reaped: &Reaped) -> Option<u64> {
+        let bytes = self
+            .shared
+            .peak_rss_if_above_guard(reaped)?
+            .saturating_sub(self.reading.mapped_files_bytes);
         let bytes = bytes.min(self.faulted_bytes_max(reaped));
         // Only a sample can show an excess. This figure may include pages that were freed lazily.
         let is_allowed = self.start.memory_limit_bytes.is_none_or(|limit| bytes <= limit);
@@ -140,12 +145,16 @@ impl Account<'_> {
     }
 
     /// Rewrites a failure that a lack of memory or tasks has caused.
-    pub(super) fn explain_failure(&mut self, mut verdict: Verdict, signal: Option<i32>) -> Verdict {
+    pub(super) fn attribute_failure_to_limits(
+        &mut self,
+        mut verdict: Verdict,
+        signal: Option<i32>,
+    ) -> Verdict {
         if verdict.completed {
             return verdict;
         }
-        let has_exceeded =
-            self.reading.has_exceeded || self.cgroup.as_ref().is_some_and(Cgroup::has_exceeded);
+        let has_exceeded = self.reading.has_exceeded
+            || self.cgroup.as_ref().is_some_and(Cgroup::was_killed_by_memory_limit);
         if let Some(limit) = self.start.memory_limit_bytes.filter(|_| has_exceeded) {
             // The kernel kills at the limit, which is usually between two samples.
             self.usage.peak_memory_bytes = self.usage.peak_memory_bytes.max(Some(limit));
@@ -166,7 +175,7 @@ impl Account<'_> {
     }
 
     fn out_of_memory_message(&self, limit: u64) -> String {
-        let files = self.cgroup.as_ref().and_then(Cgroup::files_bytes);
+        let files = self.cgroup.as_ref().and_then(Cgroup::in_memory_file_bytes);
         let files = files.filter(|bytes| *bytes >= limit / FILES_DIVISOR).map(|bytes| {
             format!(", with {} of files in a tmpfs such as /tmp or /dev/shm", format_bytes(bytes))
         });

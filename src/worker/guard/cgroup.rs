@@ -54,7 +54,7 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
 /// process must not have started a guard yet.
 pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<PathBuf> {
     let path = own_delegated_cgroup().and_then(|root| {
-        create_children(&root, slots, limits_memory)
+        create_child_cgroups(&root, slots, limits_memory)
             .inspect_err(|error| log::warn!("cannot use the cgroup {}: {error}", root.display()))
             .ok()?
     });
@@ -81,7 +81,11 @@ fn own_delegated_cgroup() -> Option<PathBuf> {
 }
 
 /// Creates `worker` and `commands`, unless there is nothing to limit.
-fn create_children(root: &Path, slots: u32, limits_memory: bool) -> io::Result<Option<PathBuf>> {
+fn create_child_cgroups(
+    root: &Path,
+    slots: u32,
+    limits_memory: bool,
+) -> io::Result<Option<PathBuf>> {
     let is_available = |controller| lists_controller(root, "cgroup.controllers", controller);
     let tasks_max = lowest_task_limit(root).filter(|_| is_available("pids"));
     let memory = (limits_memory && is_available("memory")).then_some("+memory");
@@ -201,7 +205,7 @@ impl Cgroup {
     }
 
     /// Returns the path for [`sample`], if the kernel counts and limits this cgroup's memory.
-    pub(super) fn memory_path(&self) -> Option<Arc<Path>> {
+    pub(super) fn path_if_memory_controlled(&self) -> Option<Arc<Path>> {
         self.has_memory.then(|| Arc::clone(&self.path))
     }
 
@@ -211,13 +215,13 @@ impl Cgroup {
     }
 
     /// Returns the size of the files that the exited command has left in memory, as in a tmpfs.
-    pub(super) fn files_bytes(&self) -> Option<u64> {
+    pub(super) fn in_memory_file_bytes(&self) -> Option<u64> {
         let stat = self.has_memory.then(|| read_text(&self.path, "memory.stat"))?;
         parse_counter(&stat, "shmem").filter(|bytes| *bytes > 0)
     }
 
     /// Returns whether the kernel has killed the command because of this cgroup's limit.
-    pub(super) fn has_exceeded(&self) -> bool {
+    pub(super) fn was_killed_by_memory_limit(&self) -> bool {
         let events = read_text(&self.path, "memory.events");
         ["oom", "oom_kill"].into_iter().all(|name| parse_counter(&events, name) > Some(0))
     }

@@ -136,11 +136,15 @@ fn supervise(
     let verdict = match reaped {
         Ok(reaped) => {
             account.on_reaped(&reaped);
-            account.explain_failure(verdict_of(reaped.status, &start.setup), reaped.status.signal())
+            account.attribute_failure_to_limits(
+                verdict_of(reaped.status, &start.setup),
+                reaped.status.signal(),
+            )
         }
         Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
     };
-    let signal = verdict.completed.then(|| background_signal(fence, table, channels)).flatten();
+    let signal =
+        verdict.completed.then(|| stop_signal_that_killed_orphan(fence, table, channels)).flatten();
     let verdict = match signal {
         Some(signal) => Verdict::failed(format!("{} in the background", describe_signal(signal))),
         None => verdict,
@@ -153,23 +157,31 @@ fn supervise(
     let Excerpted { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
     let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.truncated_to(limit);
     if was_asked_to_end(&verdict) && table.lock().kill_reason(fence).is_none() {
-        channels.notifier.await_signal();
+        channels.notifier.wait_for_signal_report();
     }
-    add_leftovers(&left, fence, verdict)
+    note_leftovers_in_verdict(&left, fence, verdict)
 }
 
 /// Returns the signal if one was sent to all of the node's processes, and killed a background
 /// process of the command.
-fn background_signal(fence: Fence, table: &Shared, channels: &OutputChannels) -> Option<i32> {
-    let is_undecided = table.lock().orphan_signals(fence)?.is_undecided();
+fn stop_signal_that_killed_orphan(
+    fence: Fence,
+    table: &Shared,
+    channels: &OutputChannels,
+) -> Option<i32> {
+    let is_undecided = table.lock().orphan_signals(fence)?.is_awaiting_guard_signal();
     if is_undecided {
-        channels.notifier.await_signal();
+        channels.notifier.wait_for_signal_report();
     }
-    table.lock().orphan_signals(fence)?.shared()
+    table.lock().orphan_signals(fence)?.signal_shared_with_guard()
 }
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.
-fn add_leftovers(left: &KilledProcesses, fence: Fence, mut verdict: Verdict) -> Verdict {
+fn note_leftovers_in_verdict(
+    left: &KilledProcesses,
+    fence: Fence,
+    mut verdict: Verdict,
+) -> Verdict {
     if left.is_empty() {
         return verdict;
     }
@@ -200,7 +212,7 @@ fn drain(
     }
     // A command that is being started holds a copy of every descriptor for a moment.
     if left.is_empty() && output.pipes.are_open() {
-        output.step(None, Some(DRAIN_SCAN_INTERVAL));
+        output.poll_and_read_once(None, Some(DRAIN_SCAN_INTERVAL));
     }
     let mut orphans = if left.is_empty() { 0 } else { table.kill_orphans(OrphanFilter::Of(fence)) };
     loop {
@@ -215,7 +227,7 @@ fn drain(
         }
         orphans = table.kill_orphans(OrphanFilter::Of(fence));
         if output.pipes.are_open() {
-            output.step(None, Some(DRAIN_SCAN_INTERVAL));
+            output.poll_and_read_once(None, Some(DRAIN_SCAN_INTERVAL));
         } else if orphans > 0 {
             std::thread::sleep(DRAIN_SCAN_INTERVAL);
         }

@@ -82,12 +82,12 @@ pub(in crate::worker) struct Output<'a> {
 impl Output<'_> {
     /// Reads until a process exits, whether or not the pipe is closed.
     pub(super) fn read_until(&mut self, end: &ExitWatch) {
-        while !self.step(Some(end), None) {}
+        while !self.poll_and_read_once(Some(end), None) {}
     }
 
     /// Waits for output or the process's exit, then reads once. Returns whether the process has
     /// exited.
-    pub(in crate::worker) fn step(
+    pub(in crate::worker) fn poll_and_read_once(
         &mut self,
         end: Option<&ExitWatch>,
         patience: Option<Duration>,

@@ -13,11 +13,11 @@ use rustix::process::geteuid;
 use crate::worker::system_tool;
 
 pub(super) fn is_delegated(cgroup: &Path) -> bool {
-    is_marked(cgroup) || has_changed_owner(cgroup) || is_delegated_user_unit(cgroup)
+    has_delegate_xattr(cgroup) || was_chowned_to_this_user(cgroup) || is_delegated_user_unit(cgroup)
 }
 
 /// The system's service manager marks a delegated cgroup since systemd 251.
-fn is_marked(cgroup: &Path) -> bool {
+fn has_delegate_xattr(cgroup: &Path) -> bool {
     ["user.delegate", "trusted.delegate"].into_iter().any(|name| {
         let mut value = [0];
         getxattr(cgroup, name, &mut value) == Ok(1) && value == *b"1"
@@ -25,7 +25,7 @@ fn is_marked(cgroup: &Path) -> bool {
 }
 
 /// Returns whether another user has given the cgroup to this one.
-fn has_changed_owner(cgroup: &Path) -> bool {
+fn was_chowned_to_this_user(cgroup: &Path) -> bool {
     let is_own = |path: &Path| fs::metadata(path).ok().map(|it| it.uid() == geteuid().as_raw());
     !geteuid().is_root()
         && is_own(cgroup) == Some(true)

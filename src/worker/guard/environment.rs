@@ -15,7 +15,9 @@ use crate::worker::emptied_files::RESUMES;
 use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
 use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
 use crate::worker::guard_protocol::Start;
-use crate::worker::job_variables::{CUDA, CUDA_ORDER, HIP, is_grant, is_job_specific};
+use crate::worker::job_variables::{
+    CUDA, CUDA_ORDER, HIP, is_job_specific, is_resource_grant_variable,
+};
 use crate::worker::proc::{
     ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GROUP, ENV_GUARD, ENV_JOB_ID,
     ENV_QUEUE, ENV_TOKEN,
@@ -127,7 +129,8 @@ impl Surroundings {
     pub(in crate::worker) fn environment_for(&self, start: &Start) -> Environment {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
-        let mut found = if is_clean { self.clean_environment() } else { Environment::inherited() };
+        let mut found =
+            if is_clean { self.minimal_base_environment() } else { Environment::inherited() };
         found.inherits_descriptors = self.user.is_none();
         if let Some(user) = self.user.as_ref().or_else(|| is_clean.then(|| &*OWN_USER)) {
             found.dir = user.home().into();
@@ -161,7 +164,7 @@ impl Surroundings {
             found.set(CUDA_ORDER, order.unwrap_or_else(|| CUDA_ORDER_DEFAULT.into()));
             found.variables.remove(OsStr::new(HIP));
         }
-        let granted = start.variables.iter().filter(|(name, _)| is_grant(name));
+        let granted = start.variables.iter().filter(|(name, _)| is_resource_grant_variable(name));
         granted.for_each(|(name, value)| found.set(name, value));
         identity_variables(start).into_iter().for_each(|(name, value)| found.set(name, value));
         start.group.iter().for_each(|group| found.set(ENV_GROUP, group.as_str()));
@@ -169,7 +172,7 @@ impl Surroundings {
         found
     }
 
-    fn clean_environment(&self) -> Environment {
+    fn minimal_base_environment(&self) -> Environment {
         let mut path = OsString::from(self.defaults.command_path.as_deref().unwrap_or(PATH_CLEAN));
         // Let commands call `raftq progress` and `raftq submit`, wherever raftq is installed.
         if let Some(own) = OWN_FILE.as_deref().and_then(Path::parent)
@@ -189,7 +192,9 @@ impl Surroundings {
 }
 
 /// Returns the marks for the GPU variables among those that a job inherits from its submitter.
-pub(crate) fn inherited_marks(inherited: &BTreeMap<String, String>) -> Vec<(String, String)> {
+pub(crate) fn inherited_gpu_marker_vars(
+    inherited: &BTreeMap<String, String>,
+) -> Vec<(String, String)> {
     let mark =
         |name: &str| Some((format!("{INHERITED_PREFIX}{name}"), inherited.get(name)?.clone()));
     GPU_VARIABLES.into_iter().filter_map(mark).collect()
@@ -207,7 +212,7 @@ fn identity_variables(start: &Start) -> [(&'static str, String); 4] {
 
 /// Returns whether a variable must be hidden from commands. With the service manager's variables, a
 /// command could send notifications in the node's name.
-pub(crate) fn is_private(name: &OsStr) -> bool {
+pub(crate) fn is_hidden_from_commands(name: &OsStr) -> bool {
     let is_managers =
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].iter().any(|it| name == *it);
     is_managers || name == ENV_PIPED || name.as_encoded_bytes().starts_with(ENV_TOKEN.as_bytes())
@@ -226,7 +231,8 @@ pub(in crate::worker) struct Environment {
 impl Environment {
     /// Copies this process's environment, except private variables and those of an enclosing job.
     fn inherited() -> Self {
-        let kept = env::vars_os().filter(|(name, _)| !is_private(name) && !is_job_specific(name));
+        let kept = env::vars_os()
+            .filter(|(name, _)| !is_hidden_from_commands(name) && !is_job_specific(name));
         Self { variables: kept.collect_map(), ..Self::default() }
     }
 

@@ -80,7 +80,7 @@ impl Launcher {
         let raise = |score: i32| (score.max(0) + OOM_SCORE_INCREASE).min(OOM_SCORE_MAX).to_string();
         Ok(Self {
             surroundings,
-            guard: proc::own_guard_number(),
+            guard: proc::own_guard_rlimit_marker(),
             inherited: inherited_descriptors()?,
             signals: signals_to_reset(),
             oom_score: score.trim().parse().ok().map(raise),
@@ -181,7 +181,7 @@ impl Launcher {
         let notices = [(Stream::Stdout, &stdout_path), (Stream::Stderr, &stderr_path)];
         let notices = notices.map(|(stream, path)| {
             let path = path.as_deref().filter(|_| start.variables.contains_key(RESUMES))?;
-            Some(emptied_files::notice(stream, truncate(path, PROGRAM_BYTES_QUOTED)))
+            Some(emptied_files::file_truncated_notice(stream, truncate(path, PROGRAM_BYTES_QUOTED)))
         });
         let [stdout_path, stderr_path] =
             [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
@@ -211,7 +211,7 @@ impl Launcher {
             user: user.as_ref(),
         };
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
-        Ok(Some((huge_pages::with_original_setting(|| spawn(&plan, &slot))?, pipes)))
+        Ok(Some((huge_pages::with_original_thp_setting(|| spawn(&plan, &slot))?, pipes)))
     }
 }
 

@@ -106,7 +106,7 @@ pub(super) fn terminate_leftovers(
         }
         let first = ExitWatch::new(first);
         while urgency != TerminationStage::Killed
-            && !output.step(Some(&first), Some(POLL_INTERVAL))
+            && !output.poll_and_read_once(Some(&first), Some(POLL_INTERVAL))
             && table.lock().termination_stage(fence) == urgency
         {
             let now = Moment::now();
@@ -115,8 +115,10 @@ pub(super) fn terminate_leftovers(
                 next_check_at = now.after(POLL_INTERVAL);
             }
             let elapsed = stopwatch.read(now);
-            let awaits_step =
-                || elapsed < kill_after && steps::is_running(&table.leftover_roots(fence));
+            let awaits_step = || {
+                elapsed < kill_after
+                    && steps::has_running_step_process(&table.leftover_roots(fence))
+            };
             if urgency == TerminationStage::NotSignalled && LINGER <= elapsed && !awaits_step() {
                 table.lock().terminate(fence, now.after(LINGER_GRACE));
             }

@@ -121,10 +121,10 @@ impl Meters {
 
     fn run(&self, table: &Shared) -> ! {
         loop {
-            let due = self.await_due();
+            let due = self.wait_for_due_meters();
             let began = Moment::now();
             let mut orphans = BTreeMap::<_, Vec<Pid>>::new();
-            for orphan in proc::adopted_and_own_children() {
+            for orphan in proc::adopted_and_thread_children() {
                 orphans.entry(proc::fence_of(orphan)).or_default().push(orphan);
             }
             for (fence, meter) in due {
@@ -142,7 +142,7 @@ impl Meters {
         }
     }
 
-    fn await_due(&self) -> Vec<(Fence, Meter)> {
+    fn wait_for_due_meters(&self) -> Vec<(Fence, Meter)> {
         let mut state = self.lock();
         loop {
             let now = Moment::now();

@@ -201,9 +201,9 @@ impl Guard {
             if has_rung {
                 self.wakeup_receiver.drain_wakeups();
             }
-            self.check_signals();
+            self.report_pending_stop_signal();
             if has_rung {
-                self.notifier.signals_checked(self.signals_checked_at);
+                self.notifier.mark_signals_checked(self.signals_checked_at);
             }
             if !has_orders {
                 self.events.flush();
@@ -235,10 +235,10 @@ impl Guard {
                     Order::Start(start) => self.start(start)?,
                     Order::Kill { fence, grace } => self.kills.push_back((fence, grace)),
                     Order::KillAll => {
-                        self.table.kill_unleased(KillReason::Ordered);
+                        self.table.kill_all_without_own_lease(KillReason::Ordered);
                     }
                     Order::Lease { until } => self.renew_lease(until),
-                    Order::Look(look) => self.serve_read(look),
+                    Order::Look(look) => self.serve_output_read(look),
                     Order::Stop => return Ok(()),
                 }
             }
@@ -253,7 +253,7 @@ impl Guard {
     }
 
     /// Reports a stop signal to the node. If the queue is full, a later call retries.
-    fn check_signals(&mut self) {
+    fn report_pending_stop_signal(&mut self) {
         let earliest = std::mem::replace(&mut self.signals_checked_at, Moment::now());
         if self.wakeup_receiver.take_signal() {
             self.is_signalled = true;
@@ -271,7 +271,7 @@ impl Guard {
     fn handle_timers(&mut self, now: Moment) -> Option<Moment> {
         if self.lease.is_some_and(|until| until <= now) {
             self.lease = None;
-            let count = self.table.kill_unleased(KillReason::LeaseLost);
+            let count = self.table.kill_all_without_own_lease(KillReason::LeaseLost);
             if count > 0 {
                 log::warn!("the node's lease has expired: killed {count} commands");
             }
@@ -294,7 +294,7 @@ impl Guard {
         let tick_at = self.tick_at.or(self.is_signalled.then(|| now.after(TICK)))?;
         let mut table = self.table.lock();
         table.stop_timed_out(now, now.after(TIMEOUT_GRACE));
-        let kill_at = table.kill_due(now);
+        let kill_at = table.send_due_sigkills(now);
         let check_at = (!table.is_empty()).then(|| now.after(RUNNING_TICK));
         let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at, self.forget_signal_at];
         times.into_iter().flatten().min()
@@ -312,7 +312,7 @@ impl Guard {
 
     /// Responds to an output read, now or when output arrives. If the node reads too slowly, the
     /// response is dropped and the node retries.
-    fn serve_read(&self, look: Look) {
+    fn serve_output_read(&self, look: Look) {
         if let Some(seen) = self.outputs.serve_read(look, Moment::now()) {
             // Reserve half of the queue for command and lease events.
             self.try_send(&seen, EVENTS_MAX / 2);
@@ -373,8 +373,8 @@ impl Guard {
     fn shut_down(&mut self) {
         let patience_ends = Moment::now().after(EXIT_TIMEOUT);
         self.table.lock().is_closing = true;
-        self.check_signals();
-        self.notifier.signals_checked(Moment::NEVER);
+        self.report_pending_stop_signal();
+        self.notifier.mark_signals_checked(Moment::NEVER);
         loop {
             let commands = self.table.kill_all(KillReason::Ordered);
             let orphans = self.table.kill_orphans(OrphanFilter::All);

@@ -19,7 +19,7 @@ pub(super) struct OrphanSignals {
 }
 
 impl OrphanSignals {
-    pub(super) fn orphan_killed(&mut self, signal: i32, now: Moment) {
+    pub(super) fn record_orphan_killed(&mut self, signal: i32, now: Moment) {
         self.latest = Some((signal, now));
         if self.is_guard_signalled {
             self.shared = Some(signal);
@@ -27,7 +27,7 @@ impl OrphanSignals {
     }
 
     /// Records a signal that the guard has received at some time after `earliest`.
-    pub(super) fn guard_signalled(&mut self, earliest: Moment) {
+    pub(super) fn on_guard_signalled(&mut self, earliest: Moment) {
         self.is_guard_signalled = true;
         if let Some((signal, at)) = self.latest
             && earliest <= at.after(SIGNAL_TIMEOUT)
@@ -42,11 +42,11 @@ impl OrphanSignals {
     }
 
     /// Returns whether an orphan was killed, but the guard has not been signalled with it so far.
-    pub(super) fn is_undecided(&self) -> bool {
+    pub(super) fn is_awaiting_guard_signal(&self) -> bool {
         self.latest.is_some() && self.shared.is_none()
     }
 
-    pub(super) fn shared(&self) -> Option<i32> {
+    pub(super) fn signal_shared_with_guard(&self) -> Option<i32> {
         self.shared
     }
 }
@@ -56,24 +56,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orphan_death_counts_only_with_a_simultaneous_guard_signal() {
+    fn orphan_signal_is_shared_only_if_the_guard_is_signalled_with_it() {
         for (earliest_ms, shared) in [(0, Some(15)), (1250, Some(15)), (1251, None)] {
             let mut signals = OrphanSignals::default();
-            signals.orphan_killed(15, Moment(1000));
-            assert!(signals.is_undecided());
-            signals.guard_signalled(Moment(earliest_ms));
+            signals.record_orphan_killed(15, Moment(1000));
+            assert!(signals.is_awaiting_guard_signal());
+            signals.on_guard_signalled(Moment(earliest_ms));
             signals.forget_guard_signal();
-            signals.guard_signalled(Moment(60_000));
-            assert_eq!(signals.shared(), shared);
+            signals.on_guard_signalled(Moment(60_000));
+            assert_eq!(signals.signal_shared_with_guard(), shared);
         }
     }
 
     #[test]
-    fn script_that_outlives_a_signal_may_kill_its_helper() {
+    fn orphan_killed_long_after_a_guard_signal_is_not_attributed_to_it() {
         let mut signals = OrphanSignals::default();
-        signals.guard_signalled(Moment(0));
+        signals.on_guard_signalled(Moment(0));
         signals.forget_guard_signal();
-        signals.orphan_killed(15, Moment(5000));
-        assert_eq!(signals.shared(), None);
+        signals.record_orphan_killed(15, Moment(5000));
+        assert_eq!(signals.signal_shared_with_guard(), None);
     }
 }

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_output_and_output_of_other_jobs_are_unknown() {
+    fn reading_closed_output_or_the_wrong_job_returns_nothing() {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1).push(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };

@@ -188,7 +188,9 @@ impl StreamBuffer {
     /// Keeps only these ranges, which are in ascending order.
     fn retain(&mut self, ranges: &[Range<usize>]) {
         let (mut bytes, mut turns) = (Vec::with_capacity(self.bytes.len()), Vec::new());
-        for (turn, part) in ranges.iter().flat_map(|range| self.split_by_turn(range.clone())) {
+        for (turn, part) in
+            ranges.iter().flat_map(|range| self.split_at_stream_switches(range.clone()))
+        {
             if turns.last().is_none_or(|(_, last)| *last != turn) {
                 turns.push((bytes.len(), turn));
             }
@@ -198,7 +200,10 @@ impl StreamBuffer {
     }
 
     /// Splits a range at turn boundaries.
-    fn split_by_turn(&self, mut range: Range<usize>) -> impl Iterator<Item = (u64, &[u8])> {
+    fn split_at_stream_switches(
+        &self,
+        mut range: Range<usize>,
+    ) -> impl Iterator<Item = (u64, &[u8])> {
         let first = self.turns.partition_point(|(at, _)| *at <= range.start).saturating_sub(1);
         let mut turns = self.turns.iter().skip(first).peekable();
         std::iter::from_fn(move || {
@@ -210,8 +215,9 @@ impl StreamBuffer {
 
     /// Returns the retained spans. An empty span marks missing bytes.
     fn pieces(&self, stream: Stream) -> Vec<(u64, Span, &[u8])> {
-        let printed =
-            |range| self.split_by_turn(range).map(|(turn, it)| (turn, Span::Printed(stream), it));
+        let printed = |range| {
+            self.split_at_stream_switches(range).map(|(turn, it)| (turn, Span::Printed(stream), it))
+        };
         let gap = self.gap.unwrap_or(0);
         let mut pieces: Vec<_> = printed(0..gap).collect();
         if self.printed > self.bytes.len() as u64 {

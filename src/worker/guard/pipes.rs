@@ -55,7 +55,7 @@ impl Pipes {
         // The inotify event for a write arrives after the written bytes. After an empty read, the
         // recorded turns therefore match the collected bytes.
         while self.read_each(&mut gathered) {
-            turns.extend(self.turns.take_turns());
+            turns.extend(self.turns.take_write_order());
             let max =
                 if gathered.iter().any(Vec::is_empty) { READ_BYTES } else { GATHERED_BYTES_MAX };
             if gathered.iter().map(Vec::len).sum::<usize>() >= max {

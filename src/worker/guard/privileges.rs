@@ -32,7 +32,7 @@ pub(crate) fn check_run_as(user: &User) -> Result<(), String> {
             missing.join(", ")
         ));
     }
-    match try_switch(user) {
+    match probe_user_switch(user) {
         Ok(Some((Step::SwitchUser, errno))) => Err(format!(
             "cannot switch to this user: {errno}. In a user namespace, map the user and its \
              groups, and allow setgroups"
@@ -48,7 +48,7 @@ pub(crate) fn check_run_as(user: &User) -> Result<(), String> {
 
 /// Starts a child that switches users, finds that it has no program, and exits. Returns the step at
 /// which it stopped.
-fn try_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
+fn probe_user_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
     // The child changes the owner of its output, so `/dev/null` must not be used.
     let (input, output) = io::pipe()?;
     let plan = Plan {

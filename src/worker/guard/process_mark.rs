@@ -19,14 +19,14 @@ const LIMIT: &str = "Max file locks";
 /// The guard and command that a process descends from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::worker) struct Mark {
-    /// The number of the guard, see [`guard_number`].
+    /// The number of the guard, see [`rlimit_marker_for_guard`].
     pub(in crate::worker) guard: u64,
     pub(in crate::worker) fence: Fence,
 }
 
 /// Derives a number from a guard's name. The number serves as a hard limit. It must therefore
 /// exceed every fence and differ from the value for unlimited.
-pub(in crate::worker) fn guard_number(guard: &str) -> u64 {
+pub(in crate::worker) fn rlimit_marker_for_guard(guard: &str) -> u64 {
     (u64::from_str_radix(guard, 16).unwrap_or(0) | 1 << 63) & !1
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn mark_is_parsed_from_proc_limits() {
-        let guard = guard_number("00000000000000ff");
+        let guard = rlimit_marker_for_guard("00000000000000ff");
         let text =
             format!("Max locked memory   7   8   bytes\nMax file locks   8193   {guard}   locks\n");
         assert_eq!(parse(text.as_bytes()), Some(Mark { guard, fence: Fence(8193) }));
@@ -64,10 +64,13 @@ mod tests {
     }
 
     #[test]
-    fn guard_number_is_a_valid_limit_above_every_fence() {
+    fn guard_number_is_a_valid_rlimit_value_above_every_fence() {
         for name in ["", "no number", "0000000000000000", "ffffffffffffffff"] {
-            assert!((1 << 63..u64::MAX).contains(&guard_number(name)), "{name:?}");
+            assert!((1 << 63..u64::MAX).contains(&rlimit_marker_for_guard(name)), "{name:?}");
         }
-        assert_ne!(guard_number("0000000000000002"), guard_number("0000000000000004"));
+        assert_ne!(
+            rlimit_marker_for_guard("0000000000000002"),
+            rlimit_marker_for_guard("0000000000000004")
+        );
     }
 }

@@ -44,7 +44,7 @@ impl Shared {
     /// have exited. By then, those roots are children of the guard. Only the thread that started
     /// the command may call this.
     pub(super) fn leftover_roots(&self, fence: Fence) -> Vec<Pid> {
-        let children = proc::adopted_and_own_children();
+        let children = proc::adopted_and_thread_children();
         self.lock().leftover_roots(fence, &children)
     }
 
@@ -63,8 +63,9 @@ impl Shared {
     }
 
     /// Like [`Shared::kill_all`], but spares the leased commands and their orphans.
-    pub(super) fn kill_unleased(&self, why: KillReason) -> usize {
-        let count = self.stop_each(why, |command| command.overtime().is_none(), Command::kill);
+    pub(super) fn kill_all_without_own_lease(&self, why: KillReason) -> usize {
+        let count =
+            self.stop_each(why, |command| command.extended_lease_timing().is_none(), Command::kill);
         self.kill_orphans(OrphanFilter::Unleased);
         count
     }
@@ -73,7 +74,10 @@ impl Shared {
     /// lease. Returns when the next command must stop.
     pub(super) fn expire_leases(&self, lease_end: Moment, now: Moment) -> Option<Moment> {
         let stop_at = |command: &Command| {
-            command.overtime().filter(|_| !command.has_expired).map(|it| lease_end.after(it.stop))
+            command
+                .extended_lease_timing()
+                .filter(|_| !command.has_expired)
+                .map(|it| lease_end.after(it.stop))
         };
         let next = || self.lock().commands.values().filter_map(stop_at).min();
         let first = next()?;
@@ -83,7 +87,9 @@ impl Shared {
         let is_due = |command: &Command| stop_at(command).is_some_and(|at| at <= now);
         let count = self.stop_each(KillReason::LeaseLost, is_due, |command| {
             command.has_expired = true;
-            command.terminate(command.overtime().map_or(now, |it| lease_end.after(it.kill)));
+            command.terminate(
+                command.extended_lease_timing().map_or(now, |it| lease_end.after(it.kill)),
+            );
         });
         log::warn!("stopping {count} commands whose leases have expired");
         next()
@@ -102,7 +108,7 @@ impl Shared {
     ) -> usize {
         let fences = self.lock().stop_running(why, is_selected, &stop);
         let children = proc::children();
-        self.lock().stop_lingering(why, &fences, &children, stop);
+        self.lock().stop_commands_with_leftovers(why, &fences, &children, stop);
         fences.len()
     }
 }
@@ -214,7 +220,7 @@ pub(in crate::worker) enum OrphanFilter {
 }
 
 impl Command {
-    fn overtime(&self) -> Option<Overtime> {
+    fn extended_lease_timing(&self) -> Option<Overtime> {
         Overtime::new(self.lease_ms, self.kill_after_ms)
     }
 
@@ -236,7 +242,7 @@ impl Command {
     }
 
     /// Signals a command that was told to stop while its thread is still waiting for the `exec`.
-    fn interrupt_start(&mut self) {
+    fn signal_if_stopped_before_exec(&mut self) {
         if self.is_signalled
             && self.process == Process::Starting
             && let Some(pid) = self.slot.get()
@@ -270,18 +276,18 @@ impl Command {
         if let Some(group) = self.process.group() {
             // Programs such as `timeout` start a group of their own. Find those groups first,
             // because the signal may end their parents.
-            let adopted = proc::adopted_and_own_children().into_iter();
+            let adopted = proc::adopted_and_thread_children().into_iter();
             let adopted =
                 adopted.filter(|it| *it != group && proc::fence_of(*it) == Some(self.fence));
             let descendants = proc::process_trees([group].into_iter().chain(adopted));
             signal_group(group, Signal::TERM);
-            self.terminate_others(&descendants);
+            self.sigterm_outside_group(&descendants);
         }
-        self.interrupt_start();
+        self.signal_if_stopped_before_exec();
     }
 
     /// Sends `SIGTERM` to those of the processes that are outside the command's group, once.
-    fn terminate_others(&mut self, processes: &[(Pid, Stat)]) {
+    fn sigterm_outside_group(&mut self, processes: &[(Pid, Stat)]) {
         let own = self.process.group().map(Pid::as_raw_pid);
         let is_leader = |(pid, stat): &&(Pid, Stat)| stat.group == pid.as_raw_pid();
         for (pid, stat) in processes.iter().filter(is_leader).chain(processes) {
@@ -299,7 +305,7 @@ impl Command {
         if let Some(group) = self.process.group() {
             signal_group(group, Signal::KILL);
         }
-        self.interrupt_start();
+        self.signal_if_stopped_before_exec();
     }
 }
 
@@ -330,7 +336,7 @@ impl ProcessTable {
 
     /// Records a stop signal that the guard has received at some time after `earliest`.
     pub(super) fn guard_signalled(&mut self, earliest: Moment) {
-        self.commands.values_mut().for_each(|it| it.orphan_signals.guard_signalled(earliest));
+        self.commands.values_mut().for_each(|it| it.orphan_signals.on_guard_signalled(earliest));
     }
 
     /// Forgets that signal for the scripts that are still running. Leftover processes may take any
@@ -432,7 +438,7 @@ impl ProcessTable {
     }
 
     /// Stops the selected commands. Those with live leftover processes lose their verdicts.
-    fn stop_lingering(
+    fn stop_commands_with_leftovers(
         &mut self,
         why: KillReason,
         selected: &BTreeSet<Fence>,
@@ -453,12 +459,12 @@ impl ProcessTable {
     }
 
     /// Sends the `SIGKILL`s that are due. Returns the time of the next kill or timeout.
-    pub(super) fn kill_due(&mut self, now: Moment) -> Option<Moment> {
+    pub(super) fn send_due_sigkills(&mut self, now: Moment) -> Option<Moment> {
         for command in self.commands.values_mut() {
             if command.kill_at.is_some_and(|at| at <= now) {
                 command.kill();
             }
-            command.interrupt_start();
+            command.signal_if_stopped_before_exec();
         }
         let times =
             self.commands.values().flat_map(|command| [command.kill_at, command.times_out_at]);
@@ -493,9 +499,10 @@ impl ProcessTable {
     /// The sweep skips any pid in `children` that is no longer a child. Returns the number of live
     /// orphans. The next sweep finds the children of these orphans.
     fn kill_orphans(&mut self, which: OrphanFilter, children: &[Pid]) -> usize {
-        let starting = self.is_starting();
+        let starting = self.has_command_with_unknown_pid();
         let orphans = self.orphans(children);
-        let selected = orphans.iter().filter(|(pid, _)| self.is_selected(which, *pid, starting));
+        let selected =
+            orphans.iter().filter(|(pid, _)| self.orphan_matches_filter(which, *pid, starting));
         selected.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
 
@@ -517,14 +524,14 @@ impl ProcessTable {
     fn terminate_each(&mut self, fence: Fence, left: &[Pid]) {
         let orphans = self.orphans(left);
         if let Some(command) = self.commands.get_mut(&fence) {
-            command.terminate_others(&orphans);
+            command.sigterm_outside_group(&orphans);
         }
     }
 
     /// Returns the guard's live children, except each command's first process. Reaps dead children.
     fn orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
         // Check this first, because the kernel fills a slot without taking the lock.
-        let starting = self.is_starting();
+        let starting = self.has_command_with_unknown_pid();
         let own = self.commands.values().filter_map(Command::first_pid);
         let own = own.map(Pid::as_raw_pid).collect_set();
         let mut orphans = Vec::new();
@@ -561,13 +568,13 @@ impl ProcessTable {
         if let Some(command) =
             self.commands.values_mut().find(is_owner).filter(|it| !it.is_signalled)
         {
-            command.orphan_signals.orphan_killed(signal, Moment::now());
+            command.orphan_signals.record_orphan_killed(signal, Moment::now());
         }
     }
 
     /// Returns whether a process may exist whose pid is still unknown. A thread that has not taken
     /// its slot has no process yet, and may spend a long time looking up the user.
-    fn is_starting(&self) -> bool {
+    fn has_command_with_unknown_pid(&self) -> bool {
         self.commands.values().any(|it| {
             it.process == Process::Starting
                 && Arc::strong_count(&it.slot) > 1
@@ -575,12 +582,16 @@ impl ProcessTable {
         })
     }
 
-    fn is_selected(&self, which: OrphanFilter, pid: Pid, starting: bool) -> bool {
+    fn orphan_matches_filter(&self, which: OrphanFilter, pid: Pid, starting: bool) -> bool {
         match which {
             OrphanFilter::All => true,
             OrphanFilter::Unleased => match proc::fence_of(pid) {
-                Some(fence) => self.commands.get(&fence).and_then(Command::overtime).is_none(),
-                None => self.commands.values().all(|command| command.overtime().is_none()),
+                Some(fence) => {
+                    self.commands.get(&fence).and_then(Command::extended_lease_timing).is_none()
+                }
+                None => {
+                    self.commands.values().all(|command| command.extended_lease_timing().is_none())
+                }
             },
             OrphanFilter::Of(fence) => proc::fence_of(pid) == Some(fence),
             // A child between fork and exec still looks like the guard, and is not an orphan.
@@ -650,7 +661,7 @@ mod tests {
     #[test]
     fn command_stopped_while_starting_gets_its_grace_period() {
         let signal = stop_while_starting(|table, kill_at| {
-            assert_eq!(table.kill_due(Moment::now()), Some(kill_at));
+            assert_eq!(table.send_due_sigkills(Moment::now()), Some(kill_at));
         });
         assert_eq!(signal, Some(Signal::TERM.as_raw()));
     }
@@ -658,7 +669,7 @@ mod tests {
     #[test]
     fn command_stopped_while_starting_is_killed_after_its_grace_period() {
         let late = stop_while_starting(|table, kill_at| {
-            assert_eq!(table.kill_due(kill_at), None);
+            assert_eq!(table.send_due_sigkills(kill_at), None);
         });
         let all = stop_while_starting(|table, _| {
             table.stop_running(KillReason::LeaseLost, |_| true, Command::kill);
@@ -698,6 +709,6 @@ mod tests {
         table.stop(fence, later);
         table.stop(fence, sooner);
         table.stop(fence, later);
-        assert_eq!(table.kill_due(now), Some(sooner));
+        assert_eq!(table.send_due_sigkills(now), Some(sooner));
     }
 }

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_need_an_exact_name() {
+    fn proc_counters_are_parsed_by_exact_name() {
         let text = "Pss:\t 9 kB\nPss_Anon:\t 12 kB\noom_kill 3\n";
         assert_eq!(
             (parse_bytes(text, "Pss_Anon"), parse_counter(text, "oom_kill")),

@@ -486,7 +486,7 @@ mod tests {
 
     use super::*;
 
-    fn failure(program: &str, path: &str, dir: &CStr) -> Option<(Step, Errno)> {
+    fn spawn_failure_for(program: &str, path: &str, dir: &CStr) -> Option<(Step, Errno)> {
         let (null, slot) = (File::open("/dev/null").unwrap(), PidSlot::default());
         let plan = Plan {
             argv: &[CString::new(program).unwrap()],
@@ -524,8 +524,11 @@ mod tests {
             ("/etc", "/bin", Some(Errno::ACCESS)),
         ] {
             let expected = errno.map(|errno| (Step::Exec, errno));
-            assert_eq!(failure(program, path, c"/bin"), expected, "{program} in {path}");
+            assert_eq!(spawn_failure_for(program, path, c"/bin"), expected, "{program} in {path}");
         }
-        assert_eq!(failure("sh", "/bin", c"/no/such/dir"), Some((Step::Chdir, Errno::NOENT)));
+        assert_eq!(
+            spawn_failure_for("sh", "/bin", c"/no/such/dir"),
+            Some((Step::Chdir, Errno::NOENT))
+        );
     }
 }

@@ -53,7 +53,7 @@ impl StreamOrder {
     }
 
     /// Returns the turns since the last call.
-    pub(in crate::worker) fn take_turns(&self) -> Vec<Stream> {
+    pub(in crate::worker) fn take_write_order(&self) -> Vec<Stream> {
         let mut journal = journal();
         journal.read_events();
         self.0.and_then(|(command, _)| journal.turns.remove(&command)).unwrap_or_default()

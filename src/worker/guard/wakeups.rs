@@ -84,14 +84,14 @@ impl WakeupSender {
     }
 
     /// Records that the loop has handled all signals that arrived before `at`.
-    pub(super) fn signals_checked(&self, at: Moment) {
+    pub(super) fn mark_signals_checked(&self, at: Moment) {
         self.progress().checked_at = at;
         self.0.on_progress.notify_all();
     }
 
     /// Waits briefly for the guard to report a signal to the node. After the timeout, waits for one
     /// turn of the guard's loop, which may have stalled.
-    pub(super) fn await_signal(&self) {
+    pub(super) fn wait_for_signal_report(&self) {
         let is_unreported = |progress: &mut Progress| {
             progress.reported_at.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
         };
@@ -140,13 +140,13 @@ mod tests {
         let (sender, began) = (WakeupSender(Arc::new(state)), Moment::now());
         let own = sender.clone();
         let waiter = std::thread::Builder::new().spawn(move || {
-            own.await_signal();
+            own.wait_for_signal_report();
             own.progress().reported_at.is_some()
         });
         stream.read_exact(&mut [0]).expect("the timeout wakes the loop");
-        sender.signals_checked(began);
+        sender.mark_signals_checked(began);
         sender.mark_signal_reported(Moment::now());
-        sender.signals_checked(Moment::now());
+        sender.mark_signals_checked(Moment::now());
         assert!(waiter.unwrap().join().unwrap());
     }
 }

@@ -69,20 +69,20 @@ impl OutputFiles {
     }
 
     /// Sets how much free space the node needs.
-    pub(crate) fn set_reserve(&self, bytes: u64) {
+    pub(crate) fn set_min_free_bytes(&self, bytes: u64) {
         let rounded = bytes.checked_next_multiple_of(RESERVE_STEP_BYTES).unwrap_or(bytes);
         self.0.reserve_bytes.store(rounded, Ordering::Relaxed);
     }
 
     /// Returns the space that the files must leave free, which is all of it during a suspension.
     /// The guard gets new settings whenever this value changes.
-    pub(in crate::worker) fn reserve_bytes(&self) -> u64 {
+    pub(in crate::worker) fn required_free_disk_bytes(&self) -> u64 {
         if self.is_suspended() { u64::MAX } else { self.0.reserve_bytes.load(Ordering::Relaxed) }
     }
 
     pub(in crate::worker) fn dir(&self) -> Option<OutputDir> {
         let dir = self.0.dir.clone().filter(|_| !self.is_suspended())?;
-        Some(OutputDir { reserve_bytes: self.reserve_bytes(), ..dir })
+        Some(OutputDir { reserve_bytes: self.required_free_disk_bytes(), ..dir })
     }
 
     pub(in crate::worker) fn notify_new_file(&self) {
@@ -137,7 +137,9 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
         let is_purging = ticks.is_multiple_of(PURGE_TICKS);
         ticks = ticks.wrapping_add(1);
         let has_files = match files.dir() {
-            Some(dir) if is_purging => purge(dir, &client, &worker, &mut checked).await,
+            Some(dir) if is_purging => {
+                purge_next_page_of_attempts(dir, &client, &worker, &mut checked).await
+            }
             Some(_) => true,
             None => false,
         };
@@ -151,14 +153,14 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
 }
 
 fn free_disk_space(dir: &OutputDir) {
-    if dir.disk_shortage(0).is_ok_and(|bytes| bytes > 0) {
+    if dir.disk_shortfall_bytes(0).is_ok_and(|bytes| bytes > 0) {
         log::warn!("deleting files in {}: the disk is nearly full", dir.path().display());
         let _is_still_short = dir.make_room(0);
     }
 }
 
 /// Checks the next page of attempts after `checked`. Returns whether there are any files.
-async fn purge(
+async fn purge_next_page_of_attempts(
     dir: OutputDir,
     client: &Client,
     worker: &WorkerId,

@@ -167,7 +167,7 @@ impl OutputDir {
     }
 
     /// Returns how much the disk lacks if `wanted` more bytes are written.
-    fn disk_shortage(&self, wanted: u64) -> io::Result<u64> {
+    fn disk_shortfall_bytes(&self, wanted: u64) -> io::Result<u64> {
         let FreeSpace { bytes, inodes } = FreeSpace::measure(self.path())?;
         let missing_bytes = bytes.map_or(0, |disk| {
             let own = (disk.total / FREE_DIVISOR).min(FREE_BYTES_MAX);
@@ -192,7 +192,7 @@ impl OutputDir {
         let files: Vec<_> = files.into_iter().map(|(_, segment, bytes)| (segment, bytes)).collect();
         let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         let surplus = (total + wanted).saturating_sub(self.keep_bytes);
-        let mut missing = surplus.max(self.disk_shortage(wanted)?);
+        let mut missing = surplus.max(self.disk_shortfall_bytes(wanted)?);
         for (segment, bytes) in
             deletion_order(&files, total.saturating_sub(missing) / SHARE_DIVISOR)
         {

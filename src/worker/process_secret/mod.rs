@@ -13,7 +13,7 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use crate::jobs::lease::ProcessSecret;
-use crate::worker::orphans::{NOTE, kill_survivors, remove_copied_record};
+use crate::worker::orphans::{NOTE, kill_previous_guard_orphans, remove_copied_guard_name_file};
 use crate::worker::process_secret::file::{NAME, Origin, read, remove, write};
 
 impl Origin {
@@ -46,7 +46,7 @@ pub(in crate::worker) fn obtain_secret(
     is_never_cloned: bool,
 ) -> Option<ProcessSecret> {
     let Some(notes) = notes else { return ProcessSecret::random() };
-    remove_copied_record(notes);
+    remove_copied_guard_name_file(notes);
     let origin = Origin::current(is_never_cloned);
     let inherited = origin.as_ref().ok().and_then(|origin| inherit_secret(notes, origin));
     remove(notes);
@@ -64,7 +64,7 @@ pub(in crate::worker) fn obtain_secret(
 fn inherit_secret(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
     let (secret, then) = read(notes)?;
     if then.boot_id == now.boot_id {
-        return kill_survivors(notes).then_some(secret);
+        return kill_previous_guard_orphans(notes).then_some(secret);
     }
     if now.host.is_empty() || then.host != now.host {
         return None;

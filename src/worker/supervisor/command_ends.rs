@@ -37,20 +37,20 @@ impl Supervisor {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
         if matches!(attempt.stage, Stage::Killed { .. }) {
             // The guard does not know of the kill, which may have cut the output short.
-            self.return_interrupted(fence, Some(verdict));
-        } else if !self.signalled.explains_failure(&verdict, self.stop.is_some(), now) {
+            self.requeue_interrupted_job(fence, Some(verdict));
+        } else if !self.signalled.may_be_shutdown_failure(&verdict, self.stop.is_some(), now) {
             self.attempts.remove(&fence);
             self.protocol.on_finished(fence, verdict, now);
         } else if matches!(attempt.stage, Stage::Running) {
             attempt.stage = Stage::Signalled(verdict, now.after(STOP_SIGNAL_WAIT));
         } else {
-            self.return_interrupted(fence, Some(verdict));
+            self.requeue_interrupted_job(fence, Some(verdict));
         }
     }
 
     /// Resolves commands that were killed by a signal. Their jobs are released if the worker is
     /// stopping. Otherwise the attempts fail.
-    pub(super) fn resolve_signalled(&mut self, now: Moment) {
+    pub(super) fn release_or_fail_signalled_jobs(&mut self, now: Moment) {
         let is_due = |attempt: &SupervisedAttempt| match attempt.stage {
             Stage::Signalled(_, until) => self.stop.is_some() || until <= now,
             Stage::Pending(_) | Stage::Running | Stage::Stopping | Stage::Killed { .. } => false,
@@ -66,8 +66,8 @@ impl Supervisor {
                 self.protocol.on_finished(fence, verdict.clone(), now);
                 self.attempts.remove(&fence);
             }
-            Some(Stage::Pending(_)) => self.return_unstarted(fence, "its worker had no guard"),
-            Some(_) | None => self.return_interrupted(fence, None),
+            Some(Stage::Pending(_)) => self.requeue_unstarted_job(fence, "its worker had no guard"),
+            Some(_) | None => self.requeue_interrupted_job(fence, None),
         }
     }
 
@@ -81,16 +81,16 @@ impl Supervisor {
             self.protocol.abandon_incarnation("the guard's lease has expired", None, now);
         }
         if has_started {
-            self.return_interrupted(fence, Some(verdict));
+            self.requeue_interrupted_job(fence, Some(verdict));
         } else {
-            self.return_unstarted(fence, "its worker gave it up");
+            self.requeue_unstarted_job(fence, "its worker gave it up");
         }
     }
 
     /// Releases a job and pauses the worker, because the host could not start the command. Without
     /// the pause, a worker that fails quickly would be assigned nearly all jobs.
     fn on_start_failed(&mut self, fence: Fence, why: &str, now: Moment) {
-        self.return_unstarted(fence, why);
+        self.requeue_unstarted_job(fence, why);
         if let Some(pause) = self.spawn_backoff.on_failure(now) {
             log::error!(
                 "this host cannot start commands: {why}; the worker will accept no jobs for {} s",
@@ -102,7 +102,7 @@ impl Supervisor {
     /// Handles the death of the guard and all its commands. Attempts that may have killed the guard
     /// count as failures. The worker releases the other jobs.
     pub(super) fn on_guard_lost(&mut self, how: &str, now: Moment) {
-        let suspects = self.suspects();
+        let suspects = self.guard_crash_suspects();
         let pause = self.guard.on_exited(now);
         if self.guard_exit_deadline.is_some() {
             return;
@@ -125,7 +125,7 @@ impl Supervisor {
     /// Returns the jobs that may have killed the guard. An unresponsive guard was probably starved
     /// by its host. The worker therefore blames a job only if that job also ran during the previous
     /// stall.
-    pub(super) fn suspects(&mut self) -> Vec<(JobId, Fence)> {
+    pub(super) fn guard_crash_suspects(&mut self) -> Vec<(JobId, Fence)> {
         let running = self.attempts.iter().filter(|(_, it)| matches!(it.stage, Stage::Running));
         let mut running: Vec<_> = running.map(|(fence, it)| (it.job, *fence)).collect();
         if is_planted(Bug::NeighbourBlamed) {

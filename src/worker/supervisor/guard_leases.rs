@@ -69,7 +69,7 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn watch_guard(&mut self, now: Moment) {
+    pub(super) fn enforce_guard_deadlines(&mut self, now: Moment) {
         self.kill_commands(|it| it.is_stopping() && it.overdue_at.is_some_and(|at| at <= now));
         let ends_with_worker_lease =
             || self.attempts.values().any(SupervisedAttempt::ends_with_worker_lease);
@@ -99,7 +99,7 @@ impl Supervisor {
     }
 
     /// Returns whether the guard has a leased command that it would keep running if it resumed now.
-    pub(super) fn must_spare_guard(&self, now: Moment) -> bool {
+    pub(super) fn guard_has_live_leased_command(&self, now: Moment) -> bool {
         let running = self.attempts.values().filter(|it| matches!(it.stage, Stage::Running));
         running
             .filter_map(SupervisedAttempt::overtime)
@@ -108,7 +108,11 @@ impl Supervisor {
 
     /// Kills an unresponsive guard, or only the commands that `must_end`.
     fn kill_guard_or_commands(&mut self, must_end: fn(&SupervisedAttempt) -> bool, now: Moment) {
-        if self.must_spare_guard(now) { self.kill_commands(must_end) } else { self.kill_guard() }
+        if self.guard_has_live_leased_command(now) {
+            self.kill_commands(must_end)
+        } else {
+            self.kill_guard()
+        }
     }
 
     fn kill_commands(&mut self, must_end: impl Fn(&SupervisedAttempt) -> bool) {
@@ -142,13 +146,15 @@ impl Supervisor {
 
     /// Returns the jobs of killed commands without their output, if the guard has stalled. Such a
     /// guard refuses the start orders that it has not read, once their lease has expired.
-    pub(super) fn return_killed(&mut self, now: Moment) {
+    pub(super) fn requeue_killed_if_guard_stalled(&mut self, now: Moment) {
         let starts_expire_at = self.last_start.after(Duration::from_millis(LEASE_MS_MIN));
         if self.guard.is_stalled() && starts_expire_at <= now {
             let is_gone =
                 |it: &SupervisedAttempt| matches!(it.stage, Stage::Killed { is_gone: true });
             let gone = self.attempts.iter().filter(|(_, it)| is_gone(it)).map(|(fence, _)| *fence);
-            gone.collect::<Vec<_>>().into_iter().for_each(|it| self.return_interrupted(it, None));
+            gone.collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|it| self.requeue_interrupted_job(it, None));
         }
     }
 

@@ -190,7 +190,10 @@ impl Supervisor {
                 "no leader acknowledged this worker's last shutdown: reporting {} saved results",
                 left.count()
             );
-            protocol.inherit(left.deregistering(), left.into_reports());
+            protocol.inherit_from_previous_process(
+                left.incarnations_to_deregister(),
+                left.into_reports(),
+            );
         }
         Self {
             protocol,
@@ -237,14 +240,14 @@ impl Supervisor {
         self.stepped_at = now;
         if self.guard_exit_deadline.is_none() {
             self.spawn_backoff.handle_timers(now);
-            self.resolve_signalled(now);
+            self.release_or_fail_signalled_jobs(now);
             self.signal_due_commands(now);
-            self.return_killed(now);
+            self.requeue_killed_if_guard_stalled(now);
             while self.step_protocol(now) {}
             self.sync_lease(now);
-            self.watch_guard(now);
+            self.enforce_guard_deadlines(now);
             self.start_pending(now);
-            self.save_changes();
+            self.save_reports_if_changed();
         }
         self.stop_guard(now);
         std::mem::take(&mut self.actions)
@@ -298,7 +301,7 @@ impl Supervisor {
                 if deaths.count >= DEATHS_MIN {
                     self.deaths.insert(assignment.fence, deaths);
                 }
-                self.protocol.receive(assignment);
+                self.protocol.accept_new_assignment(assignment);
             }
             Notice::Held { assignments, .. } => {
                 let held: BTreeSet<Fence> = assignments.iter().map(|it| it.fence).collect();
@@ -312,7 +315,7 @@ impl Supervisor {
                         self.protocol.withdraw(fence, Abandoned::Cancelled, now);
                     }
                 }
-                assignments.into_iter().for_each(|it| self.protocol.receive(it));
+                assignments.into_iter().for_each(|it| self.protocol.accept_new_assignment(it));
             }
             Notice::End { fence, waits_again, .. } => {
                 let why = if waits_again { Abandoned::TakenAway } else { Abandoned::Cancelled };
@@ -327,14 +330,14 @@ impl Supervisor {
         let is_unable = self.stop.is_some()
             || self.guard.is_crash_looping()
             || self.spawn_backoff.is_paused()
-            || (self.guard.is_slow() && self.must_spare_guard(now));
+            || (self.guard.is_slow() && self.guard_has_live_leased_command(now));
         self.probations.handle_timers(now, |fence| self.attempts.contains_key(&fence));
         let apart = self.probations.current.map(|probation| probation.fence);
         let is_paused = is_unable || apart.is_some();
         if is_paused {
             let refused = self.pending.iter().copied().filter(|it| is_unable || Some(*it) != apart);
             for fence in refused.collect::<Vec<_>>() {
-                self.return_unstarted(fence, "its worker was not accepting jobs");
+                self.requeue_unstarted_job(fence, "its worker was not accepting jobs");
             }
         }
         self.protocol.set_paused(is_paused);
@@ -353,7 +356,7 @@ impl Supervisor {
             }
         }
         // Drop the entries of jobs that are no longer waiting for a slot.
-        let first_waiting = self.protocol.first_waiting().unwrap_or(Fence(u64::MAX));
+        let first_waiting = self.protocol.lowest_waiting_fence().unwrap_or(Fence(u64::MAX));
         self.deaths = self.deaths.split_off(&first_waiting);
         has_changed
     }
@@ -365,7 +368,7 @@ impl Supervisor {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.on_finished(fence, Verdict::failed(error.into()), now);
         };
-        job_variables::hide_devices(&mut start.variables, self.protocol.resources());
+        job_variables::hide_ungranted_gpus(&mut start.variables, self.protocol.resources());
         if let Some(deaths) =
             self.deaths.remove(&fence).filter(|_| self.probations.current.is_none())
         {
@@ -408,12 +411,12 @@ impl Supervisor {
     fn abandon(&mut self, fence: Fence, why: Abandoned, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
         match attempt.stage {
-            Stage::Pending(_) => return self.return_unstarted(fence, "its worker gave it up"),
-            Stage::Signalled(..) => return self.return_interrupted(fence, None),
+            Stage::Pending(_) => return self.requeue_unstarted_job(fence, "its worker gave it up"),
+            Stage::Signalled(..) => return self.requeue_interrupted_job(fence, None),
             Stage::Killed { .. } => return,
             Stage::Running | Stage::Stopping => attempt.stage = Stage::Stopping,
         }
-        let kill_at = self.protocol.kill_at(fence);
+        let kill_at = self.protocol.forced_kill_deadline(fence);
         let left = kill_at.map(|at| at.since(now));
         let grace = match why {
             Abandoned::Cancelled => {
@@ -431,7 +434,7 @@ impl Supervisor {
     }
 
     /// Frees the slot of a command that never started, and returns its job.
-    fn return_unstarted(&mut self, fence: Fence, why: &str) {
+    fn requeue_unstarted_job(&mut self, fence: Fence, why: &str) {
         self.attempts.remove(&fence);
         self.pending.remove(&fence);
         self.protocol.on_not_started(fence, why);
@@ -439,7 +442,7 @@ impl Supervisor {
 
     /// Frees the slot of a command that was stopped, and returns its job. `output` is the verdict
     /// that the guard sent, if any.
-    fn return_interrupted(&mut self, fence: Fence, output: Option<Verdict>) {
+    fn requeue_interrupted_job(&mut self, fence: Fence, output: Option<Verdict>) {
         let Some(attempt) = self.attempts.remove(&fence) else { return };
         // If the protocol abandoned the attempt, it knows the reason better.
         let (why, output) = match attempt.stage {

@@ -69,7 +69,7 @@ impl SavedReports {
     }
 
     /// Returns the incarnations that must send a leave request, oldest first.
-    pub(super) fn deregistering(&self) -> Vec<Incarnation> {
+    pub(super) fn incarnations_to_deregister(&self) -> Vec<Incarnation> {
         self.former.into_iter().chain(self.incarnation).collect()
     }
 }

@@ -60,13 +60,16 @@ impl Supervisor {
         }
         let stop = Shutdown { started_at: now, grace, overrun: self.overrun };
         let last_kill = self.attempts.values().map(|it| stop.signal_times(it.kill_after()).1).max();
-        self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(EXIT_TIMEOUT));
+        self.protocol.begin_shutdown_with_cutoff(
+            now.after(grace),
+            last_kill.unwrap_or(now).after(EXIT_TIMEOUT),
+        );
         self.stop = Some(stop);
     }
 
     /// Keeps the saved reports current during a shutdown, because the process can be killed at any
     /// time. Commands finish meanwhile, and the worker may have to register again.
-    pub(super) fn save_changes(&mut self) {
+    pub(super) fn save_reports_if_changed(&mut self) {
         if self.stop.is_none() {
             return;
         }
@@ -116,7 +119,7 @@ impl Supervisor {
         SavedReports::new(
             &protocol.registered_incarnations(),
             protocol.unreported_results(),
-            protocol.unreported_returns(),
+            protocol.unreported_non_plain_reports(),
         )
     }
 }
@@ -126,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_cleanup_starts_early_unless_the_stop_may_overrun() {
+    fn sigterm_is_sent_early_to_fit_kill_after_within_the_stop_limit() {
         let (node, managed) = (Duration::ZERO, Duration::MAX);
         assert_eq!(signal_times_ms(node, 10_000, None), (4000, 9000));
         assert_eq!(signal_times_ms(node, 10_000, Some(0)), (9000, 9000));

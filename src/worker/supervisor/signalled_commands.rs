@@ -32,7 +32,12 @@ impl GuardSignals {
     /// Returns whether this failure may have been caused by a node shutdown. If so, the attempt
     /// should not count as a failure. If the guard was signalled, any failure may be due to the
     /// shutdown. A command can catch the signal and exit with any code.
-    pub(super) fn explains_failure(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
+    pub(super) fn may_be_shutdown_failure(
+        &self,
+        verdict: &Verdict,
+        stopping: bool,
+        now: Moment,
+    ) -> bool {
         let with_the_guard =
             self.guard_at.is_some_and(|at| stopping || now.since(at) < STOP_SIGNAL_WAIT);
         // The guard also signals commands that time out, so their exits can look the same.
@@ -100,18 +105,21 @@ mod tests {
     fn failure_soon_after_a_guard_signal_is_attributed_to_it() {
         let mut signalled = GuardSignals::default();
         let (now, tidied) = (Moment(10_000), failed_verdict(Some(1), "exited with code 1"));
-        assert!(!signalled.explains_failure(&tidied, true, now));
+        assert!(!signalled.may_be_shutdown_failure(&tidied, true, now));
         signalled.record_guard_signal(now);
-        assert!(signalled.explains_failure(&tidied, false, now));
+        assert!(signalled.may_be_shutdown_failure(&tidied, false, now));
         let later = now.after(STOP_SIGNAL_WAIT);
-        assert!(!signalled.explains_failure(&tidied, false, later), "the node was not meant");
-        assert!(signalled.explains_failure(&tidied, true, later));
-        assert!(!signalled.explains_failure(
+        assert!(
+            !signalled.may_be_shutdown_failure(&tidied, false, later),
+            "the node was not meant"
+        );
+        assert!(signalled.may_be_shutdown_failure(&tidied, true, later));
+        assert!(!signalled.may_be_shutdown_failure(
             &failed_verdict(Some(143), "timed out after 2s"),
             true,
             now
         ));
         let whole = Verdict { completed: true, exit_code: Some(0), error: None, ..tidied };
-        assert!(!signalled.explains_failure(&whole, true, now));
+        assert!(!signalled.may_be_shutdown_failure(&whole, true, now));
     }
 }

@@ -47,7 +47,7 @@ fn registered_worker(
     for (number, lease_ms) in (7..).zip(leases) {
         let mut setup = Setup::default();
         setup.job.lease_ms = *lease_ms;
-        worker.protocol.receive(Assignment {
+        worker.protocol.accept_new_assignment(Assignment {
             id: JobId([number; 16]),
             queue: QueueName::default(),
             attempt: 1,
@@ -73,7 +73,7 @@ fn adoption_reply() -> Result<Reply, Error> {
 }
 
 /// Steps the worker, and returns its next registration with the fences that it keeps.
-fn registration(worker: &mut Supervisor, now: Moment) -> (CallTag, Vec<Fence>) {
+fn step_until_registration(worker: &mut Supervisor, now: Moment) -> (CallTag, Vec<Fence>) {
     let found = worker.step(now).into_iter().find_map(|action| {
         let Action::Call { tag, request: Request::RegisterProcess(_, process), .. } = action else {
             return None;
@@ -84,7 +84,7 @@ fn registration(worker: &mut Supervisor, now: Moment) -> (CallTag, Vec<Fence>) {
 }
 
 /// Steps the worker, and returns the reports that it saves.
-fn save(worker: &mut Supervisor, now: u64) -> Option<SavedReports> {
+fn step_and_get_saved_reports(worker: &mut Supervisor, now: u64) -> Option<SavedReports> {
     worker.step(Moment(now)).into_iter().find_map(|action| {
         let Action::SaveReports(saved) = action else { return None };
         saved
@@ -170,7 +170,10 @@ fn command_that_the_worker_killed_never_counts_as_completed() {
     let ended = Event::Ended { fence: Fence(7), verdict, taken: false };
     worker.handle_input(Input::Guard(ended), Moment(2800));
     assert_eq!(
-        (worker.protocol.unreported_results().len(), worker.protocol.unreported_returns().len()),
+        (
+            worker.protocol.unreported_results().len(),
+            worker.protocol.unreported_non_plain_reports().len()
+        ),
         (0, 1)
     );
 }
@@ -197,7 +200,7 @@ fn guard_learns_of_a_longer_lease_before_kill_all() {
 fn adopted_command_is_stopped_only_by_a_withdrawal() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let now = Moment(5000);
-    let (tag, _) = registration(&mut worker, now);
+    let (tag, _) = step_until_registration(&mut worker, now);
     worker.handle_input(Input::Response(tag, adoption_reply()), now);
     let mut kills_after = |notice| {
         worker.handle_input(Input::Notice(notice), now);
@@ -210,13 +213,13 @@ fn adopted_command_is_stopped_only_by_a_withdrawal() {
 }
 
 #[test]
-fn commands_of_a_dead_guard_are_not_kept() {
+fn reregistration_omits_the_attempts_of_a_dead_guard() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
-    let (tag, kept) = registration(&mut worker, Moment(5000));
+    let (tag, kept) = step_until_registration(&mut worker, Moment(5000));
     assert_eq!(kept, [Fence(7)]);
     worker.handle_input(Input::GuardGone("killed".into()), Moment(5001));
     worker.handle_input(Input::Response(tag, Err(Error::Unknown(Box::default()))), Moment(5001));
-    assert_eq!(registration(&mut worker, Moment(6000)).1, []);
+    assert_eq!(step_until_registration(&mut worker, Moment(6000)).1, []);
 }
 
 #[test]
@@ -228,8 +231,12 @@ fn shutdown_saves_unstarted_and_interrupted_attempts_as_such() {
         worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: true }), Moment(1));
     }
     worker.handle_input(Input::Stop(Duration::ZERO), Moment(1));
-    let steps: Vec<_> =
-        save(&mut worker, 1).unwrap().into_reports().iter().map(|report| report.next).collect();
+    let steps: Vec<_> = step_and_get_saved_reports(&mut worker, 1)
+        .unwrap()
+        .into_reports()
+        .iter()
+        .map(|report| report.next)
+        .collect();
     assert_eq!(steps, [NextStep::Unstarted, NextStep::Interrupted]);
 }
 
@@ -238,28 +245,37 @@ fn incarnation_that_registers_during_a_shutdown_is_saved() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let first = worker.incarnation();
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
-    assert_eq!(save(&mut worker, 1).unwrap().deregistering(), [first]);
+    assert_eq!(
+        step_and_get_saved_reports(&mut worker, 1).unwrap().incarnations_to_deregister(),
+        [first]
+    );
     // The worker's lease expires, and the leased command needs a new incarnation.
-    assert_eq!(save(&mut worker, 2500).unwrap().deregistering(), [first, worker.incarnation()]);
+    assert_eq!(
+        step_and_get_saved_reports(&mut worker, 2500).unwrap().incarnations_to_deregister(),
+        [first, worker.incarnation()]
+    );
     assert_ne!(worker.incarnation(), first);
-    assert_eq!(save(&mut worker, 2501), None);
+    assert_eq!(step_and_get_saved_reports(&mut worker, 2501), None);
 }
 
 #[test]
 fn result_during_a_shutdown_is_saved_immediately() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE, LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
-    assert_eq!(save(&mut worker, 1).unwrap().count(), 0);
+    assert_eq!(step_and_get_saved_reports(&mut worker, 1).unwrap().count(), 0);
     let (fence, verdict) = (Fence(7), Verdict::failed("no".into()));
     worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: false }), Moment(2));
-    assert_eq!(save(&mut worker, 2).unwrap().into_reports()[0].update.fence, fence);
+    assert_eq!(
+        step_and_get_saved_reports(&mut worker, 2).unwrap().into_reports()[0].update.fence,
+        fence
+    );
 }
 
 #[test]
 fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
-    assert!(save(&mut worker, 1).is_some());
+    assert!(step_and_get_saved_reports(&mut worker, 1).is_some());
     worker.handle_input(Input::GuardGone("killed".into()), Moment(2));
     assert!(
         worker.step(Moment(2)).iter().any(|action| matches!(action, Action::SaveReports(None)))
@@ -267,7 +283,7 @@ fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
 }
 
 #[test]
-fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
+fn worker_narrows_crash_suspects_only_without_cluster_lease_support() {
     crate::seeded_bugs::plant_for_test();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
         let reply = if supports_leases { adoption_reply() } else { Ok(Reply::Registered) };
@@ -275,6 +291,6 @@ fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
         let deaths = Deaths { count: DEATHS_MIN, longest_ms: 0 };
         worker.probations.current = Probation::for_job(Fence(8), deaths, Moment(0), Moment(0));
         worker.probations.current.as_mut().unwrap().begin(Moment(0));
-        assert_eq!(worker.suspects().len(), blamed);
+        assert_eq!(worker.guard_crash_suspects().len(), blamed);
     }
 }

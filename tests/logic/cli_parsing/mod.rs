@@ -579,7 +579,7 @@ fn every_subcommand_is_valid_and_has_help() {
 }
 
 #[test]
-fn defaults_of_node_are_the_cluster_limits() {
+fn node_flag_defaults_match_the_default_limits() {
     let cli = Cli::try_parse_from([
         "raftq",
         "node",

@@ -124,7 +124,7 @@ fn damaged_majority_waits_without_data_loss() {
 }
 
 #[test]
-fn healing_continues_with_a_quorum_or_leader() {
+fn isolated_healing_node_reports_hopeless_but_heals_on_reconnect() {
     let mut world = three_nodes();
     damage(&mut world, 3);
     world.isolate(3);
@@ -251,7 +251,7 @@ fn stale_acknowledgements_do_not_end_healing() {
 }
 
 #[test]
-fn healing_node_flags_every_acknowledgement() {
+fn acknowledgements_carry_the_healing_flag_until_the_node_is_healed() {
     let mut world = three_nodes();
     damage(&mut world, 3);
     world.trace = Some(Vec::new());
@@ -276,7 +276,7 @@ fn healing_node_flags_every_acknowledgement() {
 /// vote. If the damaged node could vote before an entry that this candidate lacks is committed, the
 /// term could have two leaders.
 #[test]
-fn forgotten_vote_elects_no_second_leader() {
+fn vote_lost_to_disk_damage_cannot_elect_two_leaders_in_a_term() {
     let mut world = World::new(5);
     world.elect(1);
     world.propose_many(1, 2);
@@ -340,7 +340,7 @@ fn forgotten_vote_elects_no_second_leader() {
 }
 
 #[test]
-fn stale_response_sets_no_healing_goal() {
+fn stale_read_index_reply_does_not_set_the_healing_target() {
     let mut world = three_nodes();
     damage(&mut world, 3);
     let forged =
@@ -453,7 +453,7 @@ fn repeated_minority_damage_loses_no_entries() {
 }
 
 #[test]
-fn former_leader_clears_healing_status() {
+fn former_leader_forgets_which_peers_were_healing() {
     let mut world = three_nodes();
     damage(&mut world, 3);
     // Without node 2 the leader cannot respond, so the node keeps healing.

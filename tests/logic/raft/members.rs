@@ -91,7 +91,7 @@ fn m3_m8_learner_does_not_affect_the_quorum() {
 }
 
 #[test]
-fn m4_replaced_directory_stops_counting_on_append() {
+fn m4_old_directory_is_ignored_once_its_replacement_is_appended() {
     let mut world = World::new(3);
     world.elect(1);
     change(&mut world, 1, |next| next.replace(NodeId(3), dir(3))).unwrap();

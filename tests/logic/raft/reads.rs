@@ -92,7 +92,7 @@ fn r50_reads_that_arrive_together_share_one_round() {
 
 /// A leadership transfer fails reads, including pending ones (openraft #1747, etcd/raft #99).
 #[test]
-fn r52_transfer_ends_reads() {
+fn r52_leadership_transfer_fails_pending_and_new_reads() {
     let mut world = World::new(3);
     world.elect(1);
     let open = world.read(1);
@@ -129,7 +129,7 @@ fn follower_read_survives_a_lost_request() {
 }
 
 #[test]
-fn read_without_a_leader_is_answered_at_once() {
+fn read_without_a_leader_fails_immediately() {
     let mut world = World::new(3);
     let token = world.read(2);
     assert_eq!(world.answers[&token], None);

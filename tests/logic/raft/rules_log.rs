@@ -247,7 +247,7 @@ fn r26_next_index_stays_above_match_index() {
 
 /// The in-flight byte count is reset with the window (etcd/raft e419ba5).
 #[test]
-fn r27_new_session_has_an_empty_window() {
+fn r27_reconnect_resets_the_in_flight_window() {
     let mut world = World::tuned(3, 1, small_window);
     world.elect(1);
     for _ in 0..20 {
@@ -311,7 +311,7 @@ fn r29_log_read_of_another_term_is_not_used() {
 /// The log is released only after a durable snapshot covers it (NATS 4f202b641, etcd #10219).
 #[test]
 #[should_panic(expected = "released to 3, snapshot to 0")]
-fn r30_release_without_a_snapshot_stops_the_node() {
+fn r30_releasing_the_log_without_a_snapshot_panics() {
     let mut world = World::new(1);
     world.elect(1);
     world.propose_many(1, 3);

@@ -156,7 +156,7 @@ fn configuration_is_undone_by_truncation() {
 /// A new term aborts snapshot transfers, and a snapshot offer ends a candidacy (scylla 9dad68e58d,
 /// ra 3b904736).
 #[test]
-fn r39_new_term_aborts_transfers_and_an_offer_ends_a_candidacy() {
+fn r39_new_term_aborts_snapshot_sends_and_a_snapshot_ends_a_candidacy() {
     let mut world = World::new(3);
     world.elect(1);
     world.crash(3, false);

@@ -19,7 +19,7 @@ fn term_and_vote(world: &World, id: u64) -> (u64, Option<u64>) {
 /// Term and vote are synced before the response (etcd/raft 9d2a465, NATS bf8ebe7dd), and stepping
 /// down does not clear the vote.
 #[test]
-fn r01_vote_is_sent_only_when_durable_and_binds_its_term() {
+fn r01_vote_is_sent_only_when_durable_and_is_final_for_its_term() {
     let mut world = World::new(3);
     world.inject(2, 1, vote(1, (0, 0)));
     assert!(world.take_sent(1).is_empty());

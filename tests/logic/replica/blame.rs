@@ -38,7 +38,7 @@ fn attempts(world: &World, numbers: &[u16]) -> Vec<u32> {
 }
 
 #[test]
-fn repeated_worker_restart_blames_only_earlier_jobs() {
+fn repeated_worker_restart_costs_only_the_oldest_jobs_an_attempt() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1, 2]);
@@ -59,7 +59,7 @@ fn repeated_worker_restart_blames_only_earlier_jobs() {
 }
 
 #[test]
-fn worker_loss_after_a_restart_blames_only_earlier_jobs() {
+fn worker_loss_after_a_restart_costs_only_older_jobs_an_attempt() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1]);

@@ -16,7 +16,7 @@ fn findings(world: &mut World) -> Vec<(String, Option<NodeId>)> {
 }
 
 #[test]
-fn jobs_are_accepted_and_started_while_a_majority_has_room() {
+fn submits_need_disk_space_on_a_majority_but_assignments_do_not() {
     let mut world = World::leader(3);
     world.turn(vec![Input::PeerDiskShort(NodeId(2))]);
     world.turn(vec![world.ask(1, Request::SubmitJob(job(1)))]);

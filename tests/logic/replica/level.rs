@@ -70,7 +70,7 @@ fn level_rises_after_all_members_support_it_for_ten_seconds() {
 }
 
 #[test]
-fn held_level_stays_until_released() {
+fn feature_level_does_not_rise_until_its_hold_is_released() {
     let both = [(2, Level(2)), (3, Level(2))];
     let mut world = leader(&both);
     world.turn(vec![world.ask(8, Request::HoldLevel { hold: true })]);
@@ -117,7 +117,7 @@ fn level_hold_is_restored_from_another_member() {
 
 /// A node that was down when the hold was released still reports the hold.
 #[test]
-fn released_level_rises_despite_stale_holds() {
+fn stale_hold_reported_by_a_peer_does_not_block_the_feature_level() {
     let mut world = leader(&[(2, Level(2))]);
     for (waiter, hold) in [(8, true), (9, false)] {
         world.turn(vec![world.ask(waiter, Request::HoldLevel { hold })]);
@@ -185,7 +185,7 @@ fn unknown_entry_stops_the_node_with_a_reason() {
 
 /// An older version could not read the entry, and rejecting the report would rerun the job.
 #[test]
-fn report_omits_its_layout_until_the_level_rises() {
+fn report_is_logged_without_its_output_layout_at_an_old_feature_level() {
     let mut world = leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     let layout = Layout::new([(Span::Printed(Stream::Stderr), 1)]);
     let report = |layout| StatusUpdate {

@@ -457,7 +457,7 @@ fn atomic_batch_gets_one_response() {
 }
 
 #[test]
-fn full_machine_rejects_many_submits_with_one_entry() {
+fn submits_over_the_memory_limit_are_rejected_with_one_log_entry() {
     let room = 2 * raftq::queue::job::weight(&job(1));
     let mut world =
         World::with(1, Vec::new(), Limits { resident_bytes_max: room, ..Limits::default() });
@@ -629,7 +629,7 @@ fn short_leader_disk_stall_loses_no_worker() {
 }
 
 #[test]
-fn pending_loss_prevents_lease_renewal() {
+fn heartbeat_is_rejected_while_the_worker_loss_is_not_yet_applied() {
     let mut world = World::leader(3);
     world.register(1);
     world.disk_stalls = true;
@@ -719,7 +719,7 @@ fn stale_registration_returns_the_current_incarnation() {
 /// declares the worker lost before applying the retry. A `registered` response would grant a 3 s
 /// lease that is already void.
 #[test]
-fn registration_followed_by_loss_grants_no_lease() {
+fn registration_is_rejected_if_the_worker_is_declared_lost_meanwhile() {
     let mut world = World::leader(3);
     world.register(1);
     world.disk_stalls = true;

@@ -77,7 +77,7 @@ fn min_index_read_waits_until_the_entry_is_applied() {
 }
 
 #[test]
-fn reads_of_future_entries_are_bounded() {
+fn waiting_min_index_reads_are_limited_in_number_and_time() {
     let mut world = World::leader(1);
     let far = Consistency::MinIndex(Index(u64::MAX));
     let reads = (0..1100).map(|waiter| world.read(waiter, far, get())).collect();

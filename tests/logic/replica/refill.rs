@@ -95,7 +95,7 @@ fn success_and_failure_of_one_attempt_free_one_slot() {
 }
 
 #[test]
-fn failure_after_a_success_is_not_predicted_as_a_retry() {
+fn failure_report_after_a_success_triggers_no_assignment() {
     let retried = with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
     let mut world = World::with_backlog(2, Vec::new(), vec![retried, job(2), job(3), job(4)]);
     assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
@@ -155,7 +155,7 @@ fn queue_at_its_limit_is_refilled_only_by_its_own_reports() {
 }
 
 #[test]
-fn refill_obeys_the_order_and_the_turns_of_groups() {
+fn refill_respects_ordered_groups_and_round_robin_between_groups() {
     let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
     // The level rises by one every 10 s.
     world.turns(6_600);

@@ -126,7 +126,7 @@ fn members_snapshot_a_large_queue_at_different_indexes() {
 }
 
 #[test]
-fn no_member_snapshots_at_1000_entries_if_it_would_exceed_the_log() {
+fn snapshot_larger_than_the_log_is_not_taken_at_1000_entries() {
     let log = log_of(submits(1001, 30, 256));
     for node in 1..=3 {
         let (files, newest) = replay(node, DEFAULT_BYTES, &log);

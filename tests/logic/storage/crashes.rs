@@ -441,7 +441,7 @@ fn interrupted_start_can_be_repeated() {
 /// The n-th write or sync fails, once or permanently. Nothing is acknowledged afterwards, even if a
 /// retried sync would succeed.
 #[test]
-fn failed_write_or_sync_is_final() {
+fn nothing_is_acknowledged_after_a_failed_write_or_sync() {
     let cases = [
         (Calls::Writes, Fault::Io),
         (Calls::Syncs, Fault::Io),

@@ -284,7 +284,7 @@ fn missing_tail_of_any_length_is_rejected() {
 
 /// An earlier version, or a crash, leaves an identity that does not name the newest segment.
 #[test]
-fn lagging_identity_is_accepted_and_updated() {
+fn identity_file_naming_an_older_segment_is_accepted_and_updated() {
     let scratch = Scratch::new("lagging-identity");
     let node = Node::start(&scratch.data());
     let identity = fs::read(scratch.data().join("identity")).unwrap();
@@ -299,7 +299,7 @@ fn lagging_identity_is_accepted_and_updated() {
 }
 
 #[test]
-fn storage_persists_reads_releases_and_writes_snapshots() {
+fn log_and_snapshot_survive_compaction_and_restart() {
     let scratch = Scratch::new("handle");
     let node = Node::start(&scratch.data());
     let mut vote = batch(0, Vec::new());

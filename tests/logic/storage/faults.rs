@@ -134,7 +134,7 @@ fn count_records(disk: &Memory) -> u64 {
 }
 
 #[test]
-fn segments_are_zeroed_unless_appends_are_large() {
+fn new_segments_are_zero_filled_unless_appends_are_large() {
     // Zeroing a segment of 4 MiB takes 16 writes. The log needs eight more segments.
     let calls_for_segments = |bytes| {
         let (disk, count) = (Memory::default(), 520);
@@ -322,7 +322,7 @@ fn snapshot_that_does_not_fit_is_postponed() {
 }
 
 #[test]
-fn release_needs_no_free_space() {
+fn releasing_log_segments_needs_no_free_disk_space() {
     let disk = Memory::default();
     let started = start_compacted(&disk);
     assert_eq!(write_snapshot(&started, 11), Ok(()));

@@ -387,7 +387,7 @@ fn damaged_snapshot_falls_back_only_if_the_log_covers_the_gap() {
 }
 
 #[test]
-fn transfer_resumes_and_an_older_snapshot_keeps_the_newer_one() {
+fn transfer_resumes_and_an_older_snapshot_does_not_replace_a_newer_one() {
     let source = Memory::default();
     let sender = Snapshots::open(&source).unwrap();
     write(&sender, 30, 4000).unwrap();

@@ -148,7 +148,7 @@ fn unsynced_segment_name_is_made_durable_before_use() {
 /// A new leader's entries may start below their segment's first index. After earlier segments are
 /// released, the log starts with those entries.
 #[test]
-fn entries_that_overwrote_released_ones_are_recovered() {
+fn overwriting_entries_survive_the_release_of_earlier_segments() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     append(&mut log, &disk, &batch(entries(1, 5, 1))).unwrap();

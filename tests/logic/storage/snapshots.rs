@@ -129,7 +129,7 @@ fn newer_snapshot_supersedes_a_damaged_one() {
 }
 
 #[test]
-fn record_rejected_by_the_machine_fails_the_load() {
+fn record_rejected_by_the_state_machine_fails_the_snapshot_load() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3);

@@ -116,7 +116,7 @@ fn body_at_the_limit_passes_and_one_above_is_not_sent() {
 }
 
 #[test]
-fn limit_is_raised_after_the_handshake() {
+fn frame_size_limit_can_be_raised_after_the_handshake() {
     let mut codec = FrameCodec::new(HELLO_BYTES_MAX);
     let large = frame(0x11, &[1; 5000]);
     assert!(codec.decode(&mut wire(std::slice::from_ref(&large))).is_err());

@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn scan_and_skip_agree_on_random_bytes(noise in vec(any::<u8>(), 0..200)) {
+    fn msgpack_skip_accepts_whatever_scan_accepts(noise in vec(any::<u8>(), 0..200)) {
         let mut reader = msgpack::Reader::new(&noise);
         let skipped = reader.skip().and_then(|()| reader.finish());
         if msgpack::scan(&noise).is_ok() {

@@ -99,7 +99,7 @@ fn every_hex_block_is_tested() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one row per limit")]
-fn limits_equal_the_code() {
+fn documented_limits_match_the_constants() {
     use raftq::jobs::command_setup;
     use raftq::jobs::queue_rules;
     use raftq::jobs::text_search;
@@ -213,7 +213,7 @@ fn limits_equal_the_code() {
 }
 
 #[test]
-fn errors_equal_the_code() {
+fn documented_error_codes_match_the_enum() {
     use raftq::wire::message::Code;
     let rows = rows(section("## 10. "));
     for code in Code::ALL {
@@ -228,7 +228,7 @@ fn errors_equal_the_code() {
 }
 
 #[test]
-fn registry_of_kinds_equals_the_code() {
+fn documented_frame_kinds_match_the_implementation() {
     let rows = rows(section("## Appendix A. "));
     let written: Vec<(String, String)> = rows
         .iter()

@@ -53,7 +53,7 @@ fn changing_a_command_needs_the_commands_right() {
 }
 
 #[test]
-fn denied_cancel_does_not_release_the_callback() {
+fn denied_batch_cancel_leaves_the_members_pending() {
     let cluster = Cluster::start("denied callback", 1, &["--slots", "0"]);
     let token = add_token(&cluster, "plain", &[]);
     let batch = cluster.ok(&["batch", "open", "--", "true"]).trim().to_owned();

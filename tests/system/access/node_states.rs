@@ -157,7 +157,7 @@ fn count(variable: &str, default: usize) -> usize {
 }
 
 #[test]
-fn steady_and_partitioned_nodes_follow_the_role_table() {
+fn healthy_and_partitioned_nodes_enforce_role_permissions() {
     let (mut cluster, table) = start("steady", 3);
     cluster.ids().into_iter().for_each(|id| table.check(cluster.addr(id), Serves::Everything));
     assert_no_intruder_wrote(&cluster);

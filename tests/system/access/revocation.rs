@@ -25,7 +25,7 @@ fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> O
 }
 
 #[test]
-fn owner_keeps_its_rights_with_a_foreign_token_but_not_a_wrong_secret() {
+fn only_an_unknown_token_falls_back_to_the_uid_of_the_owner() {
     let cluster = Cluster::start("fallback", 1, &["--slots", "0"]);
     let outcome = |token: &str| {
         let probe = || Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);

@@ -6,7 +6,7 @@ use crate::support::certificates::{
 use crate::support::harness::{Cluster, until};
 
 #[test]
-fn unsupported_blocks_fail_the_check_the_start_and_the_install() {
+fn unsupported_pem_blocks_fail_config_check_startup_and_install_ca() {
     let folder = configured(&Ca::new("root", FRESH, None));
     for name in ["tls/ca.crt", "tls/node.crt", "tls/node.key"] {
         let valid = read(folder.0.join(name));
@@ -27,7 +27,7 @@ fn unsupported_blocks_fail_the_check_the_start_and_the_install() {
 }
 
 #[test]
-fn revocation_list_fails_the_reload() {
+fn crl_in_the_ca_file_fails_the_certificate_reload() {
     let cluster = Cluster::start_encrypted("crl", 1, &["--slots", "0"]);
     let (ca, (list, error)) = (tls_dir(&cluster, 1).join("ca.crt"), UNSUPPORTED[0]);
     put(&ca, &(read(&ca) + list));

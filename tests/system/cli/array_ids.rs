@@ -79,7 +79,7 @@ fn answer(cluster: &Cluster, line: &str) -> String {
 }
 
 #[test]
-fn every_argument_that_takes_an_id_is_listed() {
+fn array_id_test_table_covers_every_id_argument() {
     let mut found = BTreeSet::new();
     id_arguments(&Cli::command(), "", &mut found);
     let listed = ANSWERS.iter().map(|row| row.0).chain(NO_ANSWER).map(String::from).collect();

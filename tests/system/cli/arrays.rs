@@ -57,7 +57,7 @@ fn retry_repeats_only_the_failed_elements() {
 }
 
 #[test]
-fn status_and_cancel_follow_the_elements() {
+fn array_status_reflects_its_elements_and_cancel_reaches_them_all() {
     let cluster = Cluster::start("array cancel", 1, &["--slots", "2"]);
     let gate = Gate::new(&cluster, "gate");
     let id = submit(&cluster, &["--array", "1-5", "--tag", "absent"], &gate.shell());
@@ -74,7 +74,7 @@ fn status_and_cancel_follow_the_elements() {
 }
 
 #[test]
-fn retention_does_not_change_the_result() {
+fn array_larger_than_the_retention_limit_is_counted_and_retried() {
     let cluster = Cluster::start("array retention", 1, &[]);
     cluster.ok(&["cluster", "limits", "--finished-keep", "2"]);
     let options = ["--array", "1-8", "--chdir", cluster.dir().to_str().unwrap()];
@@ -233,7 +233,7 @@ fn token_needs_only_the_queues_of_the_elements() {
 }
 
 #[test]
-fn oversized_array_is_rejected_at_the_first_excess() {
+fn oversized_array_is_rejected_before_it_is_fully_expanded() {
     let cluster = Cluster::start("array oversized", 1, &[]);
     let line = format!("submit --array 1-100000 --env A={} -- true", "a".repeat(110_000));
     assert_fails(&raftq(&cluster, &line), 1, "for its first");

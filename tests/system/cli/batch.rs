@@ -122,7 +122,7 @@ fn batch_close_and_show_count_its_jobs() {
 }
 
 #[test]
-fn key_holder_outside_the_batch_is_reported() {
+fn unique_key_conflict_says_if_the_existing_job_is_outside_the_batch() {
     let node = node();
     let (id, own) = (ID.to_string(), "ef".repeat(16));
     for (batch, is_outside) in [(&id, true), (&own, false)] {

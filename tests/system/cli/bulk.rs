@@ -164,7 +164,7 @@ fn drain_waits_until_the_worker_exits() {
 
 /// The user must be warned when the printed id or output belongs to another job.
 #[test]
-fn key_conflict_describes_the_holder() {
+fn unique_key_conflict_describes_the_existing_job() {
     let cluster = Cluster::start("keys", 1, &["--slots", "2"]);
     let key = ["--unique", "k", "--unique-for", "1d"];
     let submit = |more: &[&str], words: &[&str]| {

@@ -116,7 +116,7 @@ fn dead_retry_and_purge_affect_only_failed_jobs() {
 }
 
 #[test]
-fn dead_all_visits_every_page_once_and_prints_the_count() {
+fn all_flag_visits_every_page_of_dead_jobs_once_and_prints_the_count() {
     for (verb, word) in [("retry", "retried"), ("purge", "purged")] {
         let node = node();
         let output = node.raftq(&["dead", verb, "--all"]);
@@ -165,7 +165,7 @@ fn many(count: u32, answer: impl Fn(&[JobId]) -> Reply + Send + Sync + 'static) 
 }
 
 #[test]
-fn retry_of_all_is_split_below_level_8() {
+fn retry_all_uses_several_requests_below_feature_level_8() {
     let node = many(3001, |ids| Reply::Retried(vec![Ok(()); ids.len()]));
     let output = node.raftq(&["dead", "retry", "--all"]);
     let (code, text) = (output.status.code(), stdout(&output));
@@ -178,7 +178,7 @@ fn retry_of_all_is_split_below_level_8() {
 }
 
 #[test]
-fn dead_all_skips_jobs_that_changed_meanwhile() {
+fn all_flag_skips_dead_jobs_that_changed_meanwhile() {
     let again =
         |id: &JobId| JobView { finished_ms: Some(Millis(9999)), ..job(*id, Status::Failed) };
     let node = FakeNode::new(move |request| match request {
@@ -221,7 +221,7 @@ fn retry_of_all_skips_jobs_that_were_cancelled_meanwhile() {
 }
 
 #[test]
-fn interrupted_dead_all_reports_progress_and_a_hint() {
+fn interrupted_run_with_the_all_flag_reports_progress_and_a_hint() {
     let node = many(300, |ids| match ids.contains(&nth(0)) {
         true => {
             let was_retried = Refusal::new(Code::FailedPrecondition, "the job is pending");
@@ -433,7 +433,7 @@ fn suggested_retry(output: &std::process::Output) -> Vec<String> {
 }
 
 #[test]
-fn retried_submit_is_the_same_job() {
+fn suggested_retry_command_submits_an_identical_job() {
     let sent = |args: &[&str]| {
         let node = node_that_refuses(Code::DeadlineExceeded, true);
         let output = node.raftq(args);

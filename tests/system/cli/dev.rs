@@ -139,7 +139,7 @@ fn port_in_use_is_rejected_before_the_command_runs() {
 }
 
 #[test]
-fn kept_jobs_survive_a_move_to_another_port() {
+fn jobs_in_a_persistent_data_directory_survive_a_port_change() {
     let (folder, first, second) = (Folder::with(""), free_range(1), free_range(1));
     let on = |port: u16, command: &str| {
         assert_exit(

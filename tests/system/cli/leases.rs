@@ -63,7 +63,7 @@ fn post(cluster: &Cluster, form: &str) -> http::Answer {
 }
 
 #[test]
-fn options_have_the_same_names_everywhere() {
+fn lease_options_have_the_same_names_in_every_interface() {
     let cluster = Cluster::start("lease options", 1, &["--slots", "0"]);
     let addr = cluster.addr(1);
     let options = |job: &Value| json!([job["lease"], job["lease_ms"], job["at_most_once"]]);
@@ -217,7 +217,7 @@ fn drain_waits_for_a_detached_attempt() {
 }
 
 #[test]
-fn short_lease_of_an_old_worker_is_explained() {
+fn lease_shortened_for_an_old_worker_version_is_explained() {
     let cluster = Cluster::start("old worker", 1, &[]);
     let (id, _heartbeats) = start(&cluster, "old", None, "--lease 1h");
     let lease = &cluster.json(&["get", &id])["attempt_lease"];
@@ -231,7 +231,7 @@ fn short_lease_of_an_old_worker_is_explained() {
 }
 
 #[test]
-fn late_output_is_shown() {
+fn output_reported_after_an_attempt_has_ended_is_shown() {
     let cluster = Cluster::start("late output", 1, &[]);
     let addr = cluster.addr(1);
     for name in ["cancelled", "lost", "interrupted"] {

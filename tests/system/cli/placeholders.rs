@@ -47,7 +47,7 @@ fn csv_lines_may_end_in_a_separator() {
 }
 
 #[test]
-fn cells_choose_the_queue_tags_slots_and_needs() {
+fn csv_placeholders_set_the_queue_tags_slots_and_resources() {
     let cluster = Cluster::start("csv placement", 1, &["--slots", "0"]);
     let flags = "--queue=q-{queue} --tag=linux --tag=zone={zone?} --slots={cores?} \
                  --need=gpu={gpus?},mem=1GiB";

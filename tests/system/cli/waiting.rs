@@ -55,7 +55,7 @@ fn lines(line: impl Fn(JobId) -> String) -> String {
 const CASES: [(usize, usize); 3] = [(1, usize::MAX), (1100, usize::MAX), (300, 200)];
 
 #[test]
-fn wait_keeps_purged_results_and_fetches_finished_jobs_first() {
+fn wait_collects_every_result_before_the_node_purges_it() {
     for (slow, room) in CASES {
         let input = lines(|id| id.to_string());
         let node = node_that_purges_results(slow, room);
@@ -66,7 +66,7 @@ fn wait_keeps_purged_results_and_fetches_finished_jobs_first() {
 }
 
 #[test]
-fn library_keeps_purged_results_and_fetches_finished_jobs_first() {
+fn library_wait_collects_every_result_before_the_node_purges_it() {
     for (slow, room) in CASES {
         let node = node_that_purges_results(slow, room);
         let client = Client::builder().seeds([node.addr.clone()]).build().unwrap();

@@ -15,7 +15,7 @@ fn reason(why: &Value, name: &str) -> Value {
 }
 
 #[test]
-fn group_reasons_have_the_keys_of_queue_reasons() {
+fn group_and_queue_wait_reasons_have_the_same_json_keys() {
     let cluster = Cluster::start("why groups", 1, &[]);
     let run = |line: &str| cluster.ok(&line.split(' ').collect::<Vec<_>>()).trim().to_owned();
     run("queue limit default 1 --per-group --ordered");

@@ -8,7 +8,7 @@ use crate::support::gate::{Gate, submit};
 use crate::support::harness::Cluster;
 
 #[test]
-fn one_retry_repairs_all_stages() {
+fn workflow_retry_reruns_the_failed_jobs_of_every_stage() {
     let cluster = Cluster::start("workflow retry", 1, &[]);
     let fixed = cluster.dir().join("fixed");
     let first = submit(&cluster, &["--meta", "task=fetch"], "true");

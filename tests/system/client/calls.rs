@@ -174,7 +174,7 @@ fn redirect_to_the_leader_is_remembered() {
 }
 
 #[test]
-fn leader_in_the_welcome_is_used_directly() {
+fn leader_named_in_the_handshake_is_used_directly() {
     let (leader, mut follower) = (Node::bind(), Node::bind());
     follower.welcome.leader = Some(hint(&leader.addr, 3));
     let seed = follower.addr.clone();
@@ -267,7 +267,7 @@ fn failed_first_try_on_an_open_connection_is_retried() {
 }
 
 #[test]
-fn unanswered_first_try_on_an_open_connection_is_counted_and_unknown() {
+fn unanswered_submit_reports_an_unknown_outcome_after_one_attempt() {
     let (client, _seen) = connected(|_, _, _| {}, SHORT);
     let error = run(client.submit(job())).unwrap_err();
     let Error::Unknown(story) = error else { panic!("{error:?}") };
@@ -310,7 +310,7 @@ fn timeout_after_sending_has_an_unknown_outcome() {
 }
 
 #[test]
-fn timeout_without_a_connection_is_definite() {
+fn timeout_without_a_connection_is_a_definite_failure() {
     let dead = closed_addr();
     let error =
         run(client_with_timeout(&[&dead], Duration::from_millis(300)).submit(job())).unwrap_err();
@@ -323,7 +323,7 @@ fn timeout_without_a_connection_is_definite() {
 }
 
 #[test]
-fn timeout_without_a_leader_is_definite() {
+fn timeout_without_a_leader_is_a_definite_failure() {
     let node = Node::bind();
     let addr = node.addr.clone();
     // The third delay exceeds the deadline. Otherwise a try could start just before the deadline,
@@ -341,7 +341,7 @@ fn timeout_without_a_leader_is_definite() {
 }
 
 #[test]
-fn read_timeout_is_definite() {
+fn read_timeout_is_a_definite_failure() {
     let node = Node::bind();
     let addr = node.addr.clone();
     node.serve(|_, _, _| {});

@@ -446,7 +446,7 @@ async fn no_job_starts_after_shutdown_while_a_handler_blocks() {
 }
 
 #[tokio::test]
-async fn counted_delay_is_limited_by_the_retries() {
+async fn retry_after_that_counts_as_a_retry_stops_at_the_retry_limit() {
     let ((_cluster, client), events) = (start("rust-counted-delay"), Events::default());
     let _running = Running::start(worker(&client, &events, |_, _, _| async {
         Err(Failure::retry_after(Duration::from_millis(1), "status 503").counts())
@@ -459,7 +459,7 @@ async fn counted_delay_is_limited_by_the_retries() {
 }
 
 #[tokio::test]
-async fn counted_delays_and_errors_share_the_retries() {
+async fn counted_retry_after_and_errors_share_one_retry_budget() {
     let ((_cluster, client), events) = (start("rust-mixed-delays"), Events::default());
     let _running = Running::start(worker(&client, &events, |job, _, events| async move {
         events.add(&format!("{}:{}", job.attempt(), job.retries_left()));

@@ -137,7 +137,7 @@ fn a_submit_that_is_dropped_or_no_longer_polled_blocks_no_other() {
 }
 
 #[test]
-fn waiting_does_not_extend_the_timeout() {
+fn time_queued_behind_earlier_submits_counts_towards_the_timeout() {
     let node = Node::bind();
     let builder = Client::builder().seeds([&node.addr]).request_timeout(Duration::from_millis(500));
     let (client, seen) = (builder.build().unwrap(), node.serve(|_, _, _| {}));

@@ -54,7 +54,7 @@ fn act_on_queue(cluster: &Cluster, action: &str) -> http::Answer {
 }
 
 #[test]
-fn batch_cancel_starts_no_member() {
+fn no_pending_member_starts_while_its_batch_is_being_cancelled() {
     let cluster = start("batch backlog");
     let batch = open_batch(&cluster);
     submit_backlog(&cluster, &["--in-batch", &batch]);
@@ -63,7 +63,7 @@ fn batch_cancel_starts_no_member() {
 }
 
 #[test]
-fn cancelling_the_callback_too_starts_no_member() {
+fn no_member_starts_while_a_batch_and_its_callback_are_cancelled() {
     for is_http in [false, true] {
         let cluster = start("callback and members");
         let batch = open_batch(&cluster);
@@ -82,7 +82,7 @@ fn cancelling_the_callback_too_starts_no_member() {
 }
 
 #[test]
-fn http_cancel_starts_no_job() {
+fn no_pending_job_starts_during_a_bulk_cancel_over_http() {
     let cluster = start("http backlog");
     let body = json!({"ids": submit_backlog(&cluster, &[])});
     assert_eq!(http::call(cluster.addr(1), "POST", "jobs:cancel", &body).status, 200);
@@ -90,7 +90,7 @@ fn http_cancel_starts_no_job() {
 }
 
 #[test]
-fn web_cancel_starts_no_job() {
+fn no_pending_job_starts_during_a_bulk_cancel_in_the_web_ui() {
     let cluster = start("web backlog");
     let selected = submit_backlog(&cluster, &[]).join("&id=");
     assert_eq!(post(&cluster, &format!("do=cancel&id={selected}")).status, 303);

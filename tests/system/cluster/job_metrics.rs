@@ -150,7 +150,7 @@ fn task_names_are_escaped_and_bounded() {
 }
 
 #[test]
-fn open_metrics_count_every_task_and_reveal_no_name() {
+fn unauthenticated_metrics_count_every_task_but_hide_its_name() {
     let cluster = Cluster::start("job metrics", 1, &["--slots", "0", "--open-metrics"]);
     expire(&cluster, ["payroll"; 3]);
     expire(&cluster, ["bonus"; 2]);

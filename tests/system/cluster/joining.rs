@@ -74,7 +74,7 @@ fn ticket_can_be_used_only_once() {
 
 /// Rule S6, on one host: nodes get certificates one by one while jobs keep running.
 #[test]
-fn cluster_is_encrypted_node_by_node() {
+fn tls_can_be_enabled_by_a_rolling_restart() {
     let mut cluster = Cluster::start("encrypted", 3, &[]);
     cluster.create_certificates();
     for id in cluster.ids() {
@@ -131,7 +131,7 @@ fn wait_alive_at(cluster: &Cluster, addr: &str) {
 }
 
 #[test]
-fn node_with_a_ticket_moves_when_its_listen_address_changes() {
+fn node_joined_by_ticket_advertises_its_new_listen_address() {
     for is_founder in [true, false] {
         let (mut cluster, ticket) = cluster_with_ticket(is_founder);
         // The first start, a move, and a second move.
@@ -148,7 +148,7 @@ fn node_with_a_ticket_moves_when_its_listen_address_changes() {
 
 /// With a wildcard in `--listen`, only `--peers` can tell a node that its host has changed.
 #[test]
-fn entry_in_peers_moves_a_node_with_a_ticket_unless_it_is_outdated() {
+fn peers_flag_updates_the_address_of_a_joined_node_unless_outdated() {
     let (cluster, ticket) = cluster_with_ticket(false);
     let (_, port) = cluster.addr(2).rsplit_once(':').unwrap();
     let (gone, moved) = ("127.0.0.1:1", format!("127.0.0.2:{port}"));

@@ -412,7 +412,7 @@ fn losing_spare_segment_files_is_harmless() {
 }
 
 #[test]
-fn lost_payload_fails_the_stop_and_the_next_start() {
+fn lost_payload_makes_shutdown_and_the_next_startup_fail() {
     let mut fixture = Fixture::new(1, &[]);
     fixture.submit(3, LARGE_BYTES);
     fixture.damage_running(1, Previous, Empty);
@@ -530,7 +530,7 @@ fn renamed_segments_are_ignored_after_their_repair() {
 
 /// An earlier version does not record the newest segment in the identity.
 #[test]
-fn renamed_tail_is_rejected_despite_a_lagging_identity() {
+fn renamed_last_segments_are_detected_despite_a_stale_identity_file() {
     let mut fixture = Fixture::new(1, &[]);
     let path = fixture.cluster.data(1).join("identity");
     let identity = fs::read(&path).unwrap();

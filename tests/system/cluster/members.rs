@@ -194,7 +194,7 @@ fn observer_serves_reads_and_runs_commands_without_affecting_the_quorum() {
 }
 
 #[test]
-fn m5_returning_node_votes_for_an_unknown_directory() {
+fn m5_returning_node_votes_for_a_node_replaced_in_its_absence() {
     let mut cluster = with_jobs("stranger", 5);
     let seed = cluster.addr(1).to_owned();
     wait_voter(&cluster, 5);

@@ -65,7 +65,7 @@ fn job_token_reads_no_other_array_and_no_inputs_of_a_prerequisite() {
 }
 
 #[test]
-fn job_token_reads_no_element_in_a_third_queue() {
+fn job_token_cannot_read_array_elements_in_an_unrelated_queue() {
     let cluster = cluster("array queues", 1);
     let token = worker_token(&cluster, "w");
     let env = [("RAFTQ_TOKEN", token.as_str())];
@@ -106,7 +106,7 @@ fn worker_token_reads_the_elements_for_a_payload_job() {
 }
 
 #[test]
-fn inputs_with_an_array_suggest_the_command_for_its_elements() {
+fn inputs_skips_an_array_among_prerequisites_and_prints_a_hint() {
     let cluster = Cluster::start("array mixed", 1, &[]);
     let array = submit(&cluster, &["--array", "1-2"], "echo {index}");
     let plain = submit(&cluster, &[], "echo plain");

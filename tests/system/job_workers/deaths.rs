@@ -14,7 +14,7 @@ use crate::support::repeat::repeat;
 use crate::support::watchdog::Watchdog;
 
 #[test]
-fn guard_death_loses_the_worker_and_kills_commands() {
+fn guard_death_kills_commands_before_the_worker_reregisters() {
     let world = World::new("beheaded", 2, GRACE);
     let former = world.worker().incarnation();
     world.begin(

@@ -240,7 +240,7 @@ fn child_of_another_command_is_left_alone() {
 }
 
 #[test]
-fn kill_order_allows_time_for_cleanup() {
+fn kill_request_gives_the_command_time_to_clean_up() {
     let mut guard = Guard::new("kind");
     guard.lease(LONG);
     guard.shell(
@@ -256,7 +256,7 @@ fn kill_order_allows_time_for_cleanup() {
 }
 
 #[test]
-fn backlog_of_kill_orders_is_executed_without_further_orders() {
+fn queued_kill_requests_are_executed_without_further_input() {
     let mut guard = Guard::new("backlog");
     guard.lease(LONG);
     guard.shell(1, "trap 'exit 7' TERM; echo $$ > pid; while :; do sleep 0.05; done");
@@ -461,7 +461,7 @@ fn resumed_guard_starts_nothing_after_its_lease_expired() {
 }
 
 #[test]
-fn guard_signals_are_reported_before_resulting_exits() {
+fn guard_reports_its_own_sigterm_before_the_exits_of_commands() {
     let mut guard = Guard::new("signalled");
     guard.lease(LONG);
     guard.shell(1, "echo $$ > pid; exec sleep 600");

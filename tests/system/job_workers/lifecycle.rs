@@ -101,7 +101,7 @@ fn sighup_to_processes_named_raftq_fails_no_job() {
 }
 
 #[test]
-fn job_cannot_lengthen_a_stop_without_a_service_manager() {
+fn kill_after_cannot_extend_shutdown_without_a_service_manager() {
     let cluster = cluster("lifecycle bound", 1);
     let mut worker =
         Logged::start(&mut worker(&cluster, &["--commands", "--grace", "1s"]), cluster.dir());
@@ -183,7 +183,7 @@ fn briefly_lost_command_worker_keeps_its_name_and_its_leased_job() {
 }
 
 #[test]
-fn displaced_worker_suggests_worker_forget() {
+fn worker_replaced_under_the_same_name_exits_with_a_forget_hint() {
     let cluster = cluster("lifecycle displaced", 1);
     let flags = ["--name", "w", "--queue", "q", "--exec", "sh"];
     let mut first = Logged::start(&mut worker(&cluster, &flags), cluster.dir());

@@ -123,7 +123,7 @@ fn cluster_behind_names(name: &str) -> Cluster {
 }
 
 #[test]
-fn follower_forwards_no_read_of_output_in_another_queue() {
+fn follower_does_not_forward_output_reads_outside_the_token_scope() {
     let cluster = cluster_behind_names("relay queues");
     let id = submit(&cluster, &[], "echo secret");
     cluster.ok(&["wait", &id]);

@@ -209,7 +209,7 @@ fn worker(cluster: &Cluster, flags: &[&str], env: &[(&str, &str)]) -> (Process, 
 }
 
 #[test]
-fn auto_detects_slots_memory_and_gpus() {
+fn auto_resources_detect_slots_memory_and_gpus() {
     let cluster = cluster("resources auto", 1);
     let flags = ["--slots", "auto", "--resource", "mem=auto", "--resource", "gpu=auto"];
     let (_worker, entry) = worker(&cluster, &flags, &[("CUDA_VISIBLE_DEVICES", "2,3,-1,4")]);
@@ -226,7 +226,7 @@ fn auto_detects_slots_memory_and_gpus() {
 }
 
 #[test]
-fn auto_skips_hidden_gpus() {
+fn gpu_detection_respects_cuda_visible_devices() {
     let cluster = cluster("resources no gpu", 1);
     let (process, entry) =
         worker(&cluster, &["--resource", "gpu=auto"], &[("CUDA_VISIBLE_DEVICES", "")]);
@@ -235,7 +235,7 @@ fn auto_skips_hidden_gpus() {
 }
 
 #[test]
-fn auto_reports_a_failing_nvidia_smi() {
+fn gpu_detection_reports_a_failing_nvidia_smi() {
     let cluster = cluster("resources failing lister", 1);
     let script = "#!/bin/sh\necho Driver/library version mismatch; exit 18\n";
     write_executable(&cluster.dir().join("nvidia-smi"), script);
@@ -244,7 +244,7 @@ fn auto_reports_a_failing_nvidia_smi() {
 }
 
 #[test]
-fn commands_stay_on_the_gpus_of_a_confined_worker() {
+fn commands_use_only_the_gpus_visible_to_their_worker() {
     let cluster = cluster("resources confined", 1);
     let env = [("CUDA_VISIBLE_DEVICES", "2,3"), ("CUDA_DEVICE_ORDER", "FASTEST_FIRST")];
     let (process, _) = worker(&cluster, &["--resource", "memory=1G"], &env);

@@ -250,7 +250,7 @@ fn every_restart_is_reported_and_only_duplicated_stdout_fails() {
 }
 
 #[test]
-fn default_lease_outlasts_an_outage() {
+fn run_defaults_to_a_lease_of_at_least_35_seconds() {
     let cluster = Cluster::start("run lease", 1, &[]);
     let lease_ms = |options: &str| {
         let line = format!("raftq run {options} -- sh -c 'raftq get --json $RAFTQ_JOB_ID'");
@@ -266,7 +266,7 @@ fn default_lease_outlasts_an_outage() {
 }
 
 #[test]
-fn run_lease_does_not_affect_job_identity() {
+fn run_and_submit_with_one_id_match_despite_different_default_leases() {
     let cluster = Cluster::start("run identity", 1, &[]);
     let job = format!("--id {ID} --retries 1 -- echo once");
     let line = format!("raftq run {job} && raftq submit --here {job} && raftq run {job}");
@@ -415,7 +415,7 @@ fn likely_secrets_are_left_out_and_named() {
 }
 
 #[test]
-fn maximum_variable_count_fits_beside_node_credentials() {
+fn node_credentials_do_not_count_towards_the_env_variable_limit() {
     let mut cluster = Cluster::start("run variables", 1, &[]);
     cluster.stop(1);
     cluster.spawn_with(1, &["--require-token"]);

@@ -20,7 +20,7 @@ fn silence_leader(world: &World) {
 
 /// When all nodes stop at once, no leader receives the last results.
 #[test]
-fn unacknowledged_stop_is_resent_before_registration() {
+fn unacknowledged_final_reports_are_resent_before_registration() {
     repeat("finish a command before its SIGTERM", 5, resend_an_unacknowledged_stop);
 }
 
@@ -69,7 +69,7 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
 
 /// The leader may have assigned jobs that the worker never received, or that its guard killed.
 #[test]
-fn unacknowledged_stop_of_an_idle_worker_is_resent() {
+fn unacknowledged_deregistration_of_an_idle_worker_is_resent() {
     let mut world = World::new("unheard-idle-stop", 1, Duration::from_millis(200));
     let former = world.worker().incarnation();
     silence_leader(&world);
@@ -82,7 +82,7 @@ fn unacknowledged_stop_of_an_idle_worker_is_resent() {
 
 /// Simulates a node that is killed during its grace period.
 #[test]
-fn interrupted_stop_is_reported_after_restart() {
+fn worker_killed_during_shutdown_deregisters_after_its_restart() {
     let mut world = World::new("cut-off", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; exec sleep 600");

@@ -125,7 +125,7 @@ fn refused(client: &mut Client, request: &Request) -> Option<Code> {
 
 /// Rule S10.
 #[test]
-fn requests_follow_the_role_table() {
+fn each_role_is_allowed_only_its_permitted_requests() {
     let mut ring = TokenSet::new();
     let tokens = Role::ALL.map(|role| (role, ring.add(role, |new| new.commands = true)));
     let node = ring.start();

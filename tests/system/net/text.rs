@@ -357,7 +357,7 @@ fn log_entries_cannot_forge_the_final_ok_line() {
 }
 
 #[test]
-fn leader_prints_one_line_from_the_local_view() {
+fn leader_command_prints_one_line_from_the_local_view() {
     let node = Node::start();
     assert_eq!(send_text(&node, "leader\n"), "n1 127.0.0.1:7101 term=4\nOK\n");
     node.publish(|view| view.leader = None);

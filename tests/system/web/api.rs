@@ -300,7 +300,7 @@ fn invalid_requests_get_the_documented_errors() {
 }
 
 #[test]
-fn null_counts_as_missing_unless_it_removes_a_rule() {
+fn json_null_means_absent_except_that_it_clears_a_queue_rule() {
     let cluster = Cluster::start("web null", 1, &["--slots", "0"]);
     let send = |method, path: &str, body: Value| {
         let answer = call(cluster.addr(1), method, path, &body);

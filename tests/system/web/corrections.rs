@@ -29,7 +29,7 @@ fn failed_batch(cluster: &Cluster, callback: &str) -> (String, String) {
 }
 
 #[test]
-fn step_with_stale_inputs_needs_a_restart() {
+fn retry_needs_the_restart_flag_if_a_saved_step_has_stale_inputs() {
     let cluster = Cluster::start("stale step", 1, &[]);
     let script = "raftq step merge -- raftq inputs --partial; test -e fixed";
     let (callback, _) = failed_batch(&cluster, script);
@@ -56,7 +56,7 @@ fn step_with_stale_inputs_needs_a_restart() {
 }
 
 #[test]
-fn a_completed_job_is_marked_when_its_input_runs_again() {
+fn completed_job_is_marked_stale_when_its_input_runs_again() {
     let cluster = Cluster::start("stale result", 1, &[]);
     let (callback, member) = failed_batch(&cluster, "raftq inputs --partial");
     assert!(!cluster.ok(&["workflow", "show", &member]).contains("stale"));
@@ -78,7 +78,7 @@ fn a_completed_job_is_marked_when_its_input_runs_again() {
 }
 
 #[test]
-fn a_corrected_retry_keeps_the_id_the_steps_and_the_dependents() {
+fn retry_with_changed_options_keeps_the_id_steps_and_dependents() {
     let cluster = Cluster::start("corrected retry", 1, &[]);
     let (id, path) = (raftq::new_id().to_string(), format!("PATH={}", path_with_raftq()));
     let script = "raftq step first -- printenv RAFTQ_ATTEMPT; test \"$RAFTQ_SLOTS\" = 2";
@@ -124,7 +124,7 @@ fn a_pending_job_is_updated_through_each_interface() {
 }
 
 #[test]
-fn a_repeated_submit_does_not_warn_about_corrected_needs() {
+fn repeated_submit_does_not_warn_about_resource_needs_since_updated() {
     let cluster = Cluster::start("repeated submit", 1, &[]);
     let (addr, id) = (cluster.addr(1), raftq::new_id().to_string());
     let job = json!({"id": id, "command": ["true"], "need": {"gpu": 1}});

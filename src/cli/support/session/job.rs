@@ -14,7 +14,7 @@ use crate::types::JobId;
 impl Session {
     /// Opens a session with the token of the job that is running this process. Returns `None` if
     /// there is no job token, or if the token cannot read every job in `ids`. See
-    /// [`Session::inside_job`] for `waiting_job`.
+    /// [`Session::with_enclosing_job`] for `waiting_job`.
     pub(in crate::cli) fn with_job_token(
         ids: &[JobId],
         waiting_job: Option<JobId>,
@@ -32,12 +32,12 @@ impl Session {
         let target = Target { addrs: vec![addr], origin: Origin::Given };
         let (client, has_response) = (client.into(), Cell::new(false));
         let session = Self { client, target, timeout, json, has_response, own_job: None };
-        let session = session.inside_job(waiting_job);
-        (!session.is_denied(ids)).then_some(session)
+        let session = session.with_enclosing_job(waiting_job);
+        (!session.is_denied_read_access(ids)).then_some(session)
     }
 
     /// Returns whether this session is denied read access to any of these jobs.
-    pub(in crate::cli) fn is_denied(&self, ids: &[JobId]) -> bool {
+    pub(in crate::cli) fn is_denied_read_access(&self, ids: &[JobId]) -> bool {
         let is_denied = |id: &JobId| self.get(*id).is_err_and(|no| no.exit == Exit::Denied);
         ids.iter().any(is_denied)
     }

@@ -315,7 +315,7 @@ impl Session {
     }
 
     /// Returns the jobs whose retry would block an ordered group, each with an explanation.
-    pub(in crate::cli) fn blocked_retries(
+    pub(in crate::cli) fn retries_blocking_groups(
         &self,
         jobs: &[Outline],
     ) -> Result<BTreeMap<JobId, String>, Failure> {

@@ -27,14 +27,14 @@ const UNKNOWN_RETRY_TIMEOUT: Duration =
 /// The timeout of an advisory request. It outlasts an election.
 const ADVISORY_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn is_indefinite(error: &Error) -> bool {
+fn is_undecided_error(error: &Error) -> bool {
     error.is_retryable() || !error.is_definite()
 }
 
 /// A full queue or a wrong certificate is no outage. The worker would keep renewing the lease, so
 /// nothing would bound the wait.
 fn is_outage(error: &Error) -> bool {
-    is_indefinite(error)
+    is_undecided_error(error)
         && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
         && error.story().is_none_or(|story| !TLS_FAILURE.is_in(&story.last))
 }
@@ -64,11 +64,11 @@ impl Session {
         &self,
         request: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        retry_while(|error| self.timeout.is_none() && is_indefinite(error), request)
+        retry_while(|error| self.timeout.is_none() && is_undecided_error(error), request)
     }
 
     /// Makes the requests about other jobs wait out outages, if this process runs inside `job`.
-    pub(in crate::cli) fn inside_job(self, job: Option<JobId>) -> Self {
+    pub(in crate::cli) fn with_enclosing_job(self, job: Option<JobId>) -> Self {
         Self { own_job: job.filter(|_| self.timeout.is_none()), ..self }
     }
 
@@ -99,17 +99,17 @@ impl Session {
 
     /// Inside a job, waits until a leader responds, so that no write is sent into an outage. Any
     /// response will do, so the credentials need no right to read the job.
-    pub(in crate::cli) fn await_leader(&self) {
+    pub(in crate::cli) fn await_leader_if_inside_job(&self) {
         if let Some(own) = self.own_job {
             let _is_readable = self.get(own).is_ok();
         }
     }
 
     /// Sends a request that the job can do without. Fails only if the cluster rejects it.
-    pub(in crate::cli) fn send_advisory(&self, request: Request) -> Result<(), Error> {
+    pub(in crate::cli) fn send_best_effort(&self, request: Request) -> Result<(), Error> {
         let options = CallOptions::timeout(self.timeout.unwrap_or(ADVISORY_TIMEOUT));
         match self.client.call(request, options) {
-            Err(error) if is_indefinite(&error) => {
+            Err(error) if is_undecided_error(&error) => {
                 narrate(&format!("raftq: continuing without the cluster: {error}"));
                 Ok(())
             }
@@ -128,7 +128,7 @@ mod tests {
     /// Returns the result of a request whose tries fail with `errors`, and then succeed.
     fn outcome(job: Option<JobId>, timeout: Option<Duration>, errors: &[Error]) -> Option<Error> {
         let target = Target { addrs: vec!["127.0.0.1:1".into()], origin: Origin::Given };
-        let session = Session::open(target, timeout, false).unwrap().inside_job(job);
+        let session = Session::open(target, timeout, false).unwrap().with_enclosing_job(job);
         let mut errors = errors.iter().cloned();
         session.retry_across_outage((), |()| errors.next().map_or(Ok(()), Err)).err()
     }

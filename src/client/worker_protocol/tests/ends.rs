@@ -156,7 +156,7 @@ fn command_completed_before_abandonment_is_reported() {
 fn saved_reports_are_sent_first() {
     let mut protocol = protocol(1);
     let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: success() };
-    protocol.inherit(vec![Incarnation(0)], vec![update.into()]);
+    protocol.inherit_from_previous_process(vec![Incarnation(0)], vec![update.into()]);
     let mut expect = |name, answer, second: u64| {
         let orders = protocol.step(at(second * 1000));
         assert_eq!(request_names(&orders), [name], "after {second} s");

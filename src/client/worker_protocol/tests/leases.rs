@@ -29,7 +29,7 @@ fn worker_running(runs: RunnerKind, jobs: Vec<Assignment>) -> WorkerProtocol {
     (protocol.profile.runs, protocol.profile.process) = (runs, Some(ProcessSecret([1; 16])));
     let (tag, _) = registration(&protocol.step(at(0))).unwrap();
     protocol.on_response(tag, adoption_reply(&[]), at(0));
-    jobs.into_iter().for_each(|job| protocol.receive(job));
+    jobs.into_iter().for_each(|job| protocol.accept_new_assignment(job));
     protocol.step(at(0));
     protocol
 }
@@ -97,7 +97,7 @@ fn expired_attempt_is_not_revived_by_reconnecting() {
     assert_eq!(protocol.wake_at(), at(14_300));
     protocol.on_response(tag, adoption_reply(&[]), at(14_300));
     assert_eq!(abandoned_fences(&protocol.step(at(14_300))), [8]);
-    assert_eq!(protocol.kill_at(Fence(8)), Some(at(19_300)));
+    assert_eq!(protocol.forced_kill_deadline(Fence(8)), Some(at(19_300)));
     protocol.on_interrupted(Fence(8), Interruption::WorkerStopped, Some(success()));
     let [report] = reports(&protocol.step(at(15_000))).try_into().unwrap();
     let Verdict { completed, output, error, .. } = report.update.verdict;
@@ -105,7 +105,7 @@ fn expired_attempt_is_not_revived_by_reconnecting() {
 }
 
 #[test]
-fn busy_worker_learns_that_the_level_has_risen() {
+fn busy_worker_reregisters_to_detect_a_feature_level_upgrade() {
     let mut protocol = protocol(1);
     protocol.profile.process = Some(ProcessSecret([1; 16]));
     let (tag, _) = registration(&protocol.step(at(0))).unwrap();
@@ -115,7 +115,7 @@ fn busy_worker_learns_that_the_level_has_risen() {
     for second in 1..=60 {
         let now = at(second * 1000);
         if second == 21 {
-            protocol.receive(assignment(7));
+            protocol.accept_new_assignment(assignment(7));
         }
         let (tag, _) = find_call(&protocol.step(now), "HEARTBEAT").unwrap();
         protocol.on_response(tag, Ok(ack()), now);
@@ -161,7 +161,7 @@ fn attempts_that_are_not_adopted_stop() {
         let (tag, _) = registration(&protocol.step(at(5000))).unwrap();
         protocol.on_response(tag, answer, at(5001));
         assert_eq!(
-            [7, 8, 9].map(|fence| protocol.kill_at(Fence(fence))),
+            [7, 8, 9].map(|fence| protocol.forced_kill_deadline(Fence(fence))),
             kills.map(|it| it.map(at))
         );
     }
@@ -214,8 +214,8 @@ fn new_attempt_waits_for_the_previous_one_to_stop() {
     for earlier_stops in [true, false] {
         let mut protocol = worker_running(RunnerKind::Handlers, vec![assignment(7)]);
         respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Pending))]));
-        protocol.receive(Assignment { fence: Fence(8), ..assignment(7) });
-        protocol.receive(assignment(9));
+        protocol.accept_new_assignment(Assignment { fence: Fence(8), ..assignment(7) });
+        protocol.accept_new_assignment(assignment(9));
         assert!(protocol.step(at(1000)).contains(&DriverAction::Start(assignment(9).into())));
         (2..=10).for_each(|_| drop(respond_to_heartbeat(&mut protocol, ack())));
         assert!(!protocol.running.contains_key(&Fence(8)) && !protocol.has_pending_reports());
@@ -235,7 +235,10 @@ fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
     let (tag, _) = find_call(&protocol.step(at(10)), "HEARTBEAT").unwrap();
     protocol.on_stopped(Fence(7));
     assert_eq!(protocol.step(at(11)), []);
-    assert_eq!((protocol.unreported_results().len(), protocol.unreported_returns().len()), (0, 1));
+    assert_eq!(
+        (protocol.unreported_results().len(), protocol.unreported_non_plain_reports().len()),
+        (0, 1)
+    );
     protocol.on_response(tag, Ok(ack()), at(12));
     let orders = protocol.step(at(12));
     assert_eq!(only_report(&orders), (NextStep::Interrupted, "its worker was stopped".into()));
@@ -243,7 +246,7 @@ fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
 }
 
 #[test]
-fn cleanup_gets_all_of_kill_after_once_the_wait_for_steps_is_over() {
+fn kill_after_timer_starts_after_the_wait_for_running_steps() {
     let mut protocol =
         worker_running(RunnerKind::Handlers, (6..=9).map(leased_assignment).collect());
     protocol.stop(at(10));
@@ -287,7 +290,7 @@ fn stopping_worker_registers_again_for_a_leased_attempt() {
 #[test]
 fn at_most_once_job_that_never_started_is_not_released() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![]);
-    protocol.receive(assignment_with(7, None, true));
+    protocol.accept_new_assignment(assignment_with(7, None, true));
     let (tag, kept) = registration(&protocol.step(at(2500))).unwrap();
     assert_eq!(kept, [7]);
     protocol.on_response(tag, adoption_reply(&[]), at(2501));

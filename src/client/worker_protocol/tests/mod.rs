@@ -411,7 +411,7 @@ fn failing_reports_do_not_block_registration() {
 fn slow_registration_needs_a_heartbeat_before_jobs_start() {
     let (mut protocol, tag) = registering_worker();
     protocol.on_response(tag, Ok(Reply::Registered), at(2800));
-    protocol.receive(assignment(7));
+    protocol.accept_new_assignment(assignment(7));
     let orders = protocol.step(at(2800));
     assert_eq!(request_names(&orders), ["RESERVE", "HEARTBEAT"]);
     protocol.on_response(find_call(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));

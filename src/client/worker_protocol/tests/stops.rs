@@ -114,7 +114,7 @@ fn job_received_while_draining_is_released_after_a_heartbeat() {
     let (mut protocol, _) = busy_worker(&[7]);
     protocol.stop(at(10).after(GRACE));
     for fence in [None, Some(8)] {
-        fence.into_iter().for_each(|fence| protocol.receive(assignment(fence)));
+        fence.into_iter().for_each(|fence| protocol.accept_new_assignment(assignment(fence)));
         let orders = protocol.step(at(10));
         assert_eq!(request_names(&orders), ["HEARTBEAT"]);
         protocol.on_response(calls(&orders)[0].0, Ok(ack()), at(10));

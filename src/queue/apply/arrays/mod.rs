@@ -24,7 +24,7 @@ impl Job {
     }
 
     /// Returns an error message if this job is an array, and `new` is not its next element.
-    pub(super) fn element_error(&self, new: &NewJob) -> Option<String> {
+    pub(super) fn next_array_element_error(&self, new: &NewJob) -> Option<String> {
         let members = self.members().filter(|_| self.is_array())?;
         let is_nested = new.options.as_ref().is_some_and(|it| it.array_size().is_some());
         let is_next = !members.closed && new.id == element_id(self.id, members.submitted());
@@ -36,7 +36,7 @@ impl Job {
 
 impl Machine {
     /// Closes an array once all its elements have been submitted.
-    pub(super) fn close_if_complete(&mut self, id: JobId) {
+    pub(super) fn close_array_if_fully_submitted(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
         let size = job.options().array_size().map(u64::from);
         if size.is_some() && size == job.members().map(Members::submitted) {
@@ -75,7 +75,7 @@ impl Machine {
 
     /// Retries jobs, unless `ids` has an array but none of its elements. That array would fail
     /// again at once, so nothing changes, and the client repeats the request with the elements.
-    pub(in crate::queue) fn retry_checking_arrays(
+    pub(in crate::queue) fn retry_unless_elements_omitted(
         &mut self,
         ids: &[JobId],
         mode: RetryMode,
@@ -94,7 +94,8 @@ impl Machine {
     fn array_without_elements(&self, ids: &[JobId]) -> Option<JobId> {
         let jobs = || ids.iter().filter_map(|id| self.jobs.get(id));
         let arrays = jobs().filter(|job| job.is_array() && job.status != Status::Completed);
-        let mut arrays = arrays.map(|job| job.id).filter(|id| !self.is_hidden(*id)).peekable();
+        let mut arrays =
+            arrays.map(|job| job.id).filter(|id| !self.is_hidden_from_caller(*id)).peekable();
         arrays.peek()?;
         let batches: BTreeSet<JobId> = jobs().filter_map(|job| job.options().batch).collect();
         arrays.find(|id| !batches.contains(id))
@@ -107,7 +108,7 @@ impl Machine {
     }
 
     /// Returns the array of an element, if that array has failed or was cancelled.
-    pub(super) fn ended_array_of(&self, element: &Job) -> Option<JobId> {
+    pub(super) fn failed_or_cancelled_array_of(&self, element: &Job) -> Option<JobId> {
         let array = self.array_of(element)?;
         matches!(array.status, Status::Failed | Status::Cancelled).then_some(array.id)
     }
@@ -124,7 +125,7 @@ impl Machine {
         let (status, batch) = (array.status, array.options().batch);
         self.notify_dependents(id, status);
         if let Some(callback) = batch {
-            self.check_batch(callback);
+            self.schedule_callback_if_done(callback);
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::types::{JobId, Level};
 
 impl Job {
     /// Returns the id of the array, if this job is a spare.
-    pub(in crate::queue) fn spare_of(&self) -> Option<JobId> {
-        self.retained_for().filter(|reader| *reader == self.id).and(self.options().batch)
+    pub(in crate::queue) fn array_id_if_spare(&self) -> Option<JobId> {
+        self.retaining_reader_id().filter(|reader| *reader == self.id).and(self.options().batch)
     }
 }
 
@@ -79,6 +79,6 @@ impl Machine {
         // purged when its array completed, so that the eviction frees all of its space.
         let array = self.jobs.get(&id).and_then(|job| self.completed_array_of(job));
         let since = array.and_then(|it| it.ending.as_ref()).map_or(self.now, |it| it.finished_ms);
-        self.forget_since(id, since.min(self.now));
+        self.purge_with_tombstone_from(id, since.min(self.now));
     }
 }

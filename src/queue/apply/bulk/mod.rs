@@ -36,17 +36,17 @@ impl Machine {
 
     /// Returns whether a bulk operation prevents this queue's jobs from starting.
     pub(in crate::queue) fn is_blocked_by_bulk(&self, queue: &QueueName) -> bool {
-        self.bulk.is_changing(queue) && !is_planted(Bug::BulkStartsJobs)
+        self.bulk.has_running_in_queue(queue) && !is_planted(Bug::BulkStartsJobs)
     }
 
     /// Adds ids to an operation. The caller's access to the jobs is checked here, so that revoking
     /// a token cannot leave an operation partly applied.
-    pub(in crate::queue) fn stage(&mut self, part: &Stage) -> BulkOutcome {
+    pub(in crate::queue) fn stage_bulk_ids(&mut self, part: &Stage) -> BulkOutcome {
         let end = u32::try_from(part.ids.len()).ok().and_then(|len| part.offset.checked_add(len));
         let Some(end) = end else { return BulkOutcome::Mismatch };
         match self.bulk.get(part.operation).map(|it| &it.header) {
             None if part.offset == 0 => {}
-            Some(header) if self.is_caller_of(header) => {
+            Some(header) if self.caller_owns_operation(header) => {
                 if header.action == part.action && end <= header.count {
                     return BulkOutcome::Unfinished;
                 }
@@ -61,7 +61,11 @@ impl Machine {
         let is_admin = |token| self.keys.get(&token).is_some_and(|it| it.new.role == Role::Admin);
         let by_admin = self.by.as_ref().and_then(|by| by.token).is_none_or(is_admin);
         let may_displace = |token| by_admin && !is_admin(token);
-        if !self.bulk.evict_for(part.operation, self.jobs.len() + SPARE_IDS_MAX, may_displace) {
+        if !self.bulk.evict_to_make_room(
+            part.operation,
+            self.jobs.len() + SPARE_IDS_MAX,
+            may_displace,
+        ) {
             return BulkOutcome::Exhausted;
         }
         let (action, by) = (part.action, self.by.clone());
@@ -70,7 +74,7 @@ impl Machine {
             self.bulk.remove(part.operation).unwrap_or_else(|| Operation::new(header.clone()));
         operation.header = header;
         for (item, &id) in (part.offset..end).zip(&part.ids) {
-            let Some(job) = self.jobs.get(&id).filter(|_| !self.is_hidden(id)) else {
+            let Some(job) = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id)) else {
                 operation.add(Record::Rejected((item, Rejection::NotFound)));
                 continue;
             };
@@ -90,7 +94,7 @@ impl Machine {
     }
 
     pub(in crate::queue) fn run_staged(&mut self, run: RunStaged) -> BulkOutcome {
-        let own = self.bulk.get(run.operation).filter(|it| self.is_caller_of(&it.header));
+        let own = self.bulk.get(run.operation).filter(|it| self.caller_owns_operation(&it.header));
         let Some(mut operation) = own.cloned() else { return BulkOutcome::NotFound };
         if operation.header.count != run.count {
             return BulkOutcome::Mismatch;
@@ -111,7 +115,7 @@ impl Machine {
         outcome
     }
 
-    fn is_caller_of(&self, header: &Header) -> bool {
+    fn caller_owns_operation(&self, header: &Header) -> bool {
         let token = |by: &Option<By>| by.as_ref().and_then(|by| by.token);
         token(&header.by) == token(&self.by)
     }
@@ -131,7 +135,7 @@ impl Machine {
         let by = operation.header.by.clone().map(|by| By { token: None, ..by });
         let rejections =
             self.on_behalf_of(by, |machine| machine.apply_action(action, &ids, events));
-        self.dependencies.end_search();
+        self.dependencies.drop_search_cache();
         for rejected in items.into_iter().zip(rejections).filter_map(|(at, why)| Some((at, why?))) {
             operation.add(Record::Rejected(rejected));
         }
@@ -150,7 +154,7 @@ impl Machine {
         let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
         // One job is never too much, so the step is not empty.
         while is_retry
-            && self.is_too_much_to_join(&self.batches_to_search(next.iter().map(|it| it.1)))
+            && self.is_too_much_to_join(&self.batches_for_cycle_search(next.iter().map(|it| it.1)))
         {
             next.truncate(next.len() / 2);
         }
@@ -173,7 +177,7 @@ impl Machine {
 
     /// Returns the batches in which retrying these jobs searches for cycles, in the order of the
     /// searches.
-    pub(crate) fn batches_to_search(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobId> {
+    pub(crate) fn batches_for_cycle_search(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobId> {
         let is_after = |job: &&Arc<Job>| !job.options().after.is_empty();
         let mut batches: Vec<_> =
             ids.filter_map(|id| self.job(id).filter(is_after)?.batch()).collect();

@@ -32,7 +32,7 @@ impl Machine {
             return CheckpointOutcome::Invalid(fault);
         }
         let former = job.checkpoint_records().and_then(|it| it.get(&write.name));
-        if let Some(conflict) = former.and_then(|former| conflict(former, write)) {
+        if let Some(conflict) = former.and_then(|former| checkpoint_conflict_error(former, write)) {
             return CheckpointOutcome::Conflict(conflict);
         }
         let mut listing = job.to_listing(Vec::new());
@@ -43,7 +43,7 @@ impl Machine {
                 let record = Record { user: (write.fence, write.call), ..former.clone() };
                 self.change_job(write.job, |job| job.put_checkpoint(record));
             }
-            (_, Some(former)) if is_repeated(former, write) => {}
+            (_, Some(former)) if has_same_version_and_value(former, write) => {}
             (Operation::SaveStep | Operation::SaveCursor, _) => {
                 let is_progress = former.is_none_or(|former| former.saved.value != write.value);
                 let record = match self.new_record(job, former, write) {
@@ -68,7 +68,8 @@ impl Machine {
         former: Option<&Record>,
         write: &CheckpointWrite,
     ) -> Result<Record, CheckpointOutcome> {
-        let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
+        let (count, bytes) =
+            job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
         let bytes = bytes + write.value.len() - former.map_or(0, |it| it.saved.value.len());
         if let Some(fault) = totals_error(&write.name, count + usize::from(former.is_none()), bytes)
         {
@@ -80,7 +81,7 @@ impl Machine {
             value: write.value.clone(),
             attempt: job.attempt,
             fence: write.fence,
-            saved_ms: self.wall(),
+            saved_ms: self.applied_wall_time(),
             duration_ms: write.duration_ms,
             version: write.version,
         };
@@ -113,16 +114,16 @@ impl Job {
     fn reset_attempt_count(&mut self) {
         let earlier = self.attempt.saturating_sub(1);
         self.with_extra(|extra| (extra.forgiven, extra.put_off) = (earlier, 0));
-        self.with_constraints(|it| it.timed_retries = 0);
+        self.modify_constraints(|it| it.timed_retries = 0);
     }
 }
 
-fn is_repeated(former: &Record, write: &CheckpointWrite) -> bool {
+fn has_same_version_and_value(former: &Record, write: &CheckpointWrite) -> bool {
     former.saved.version == write.version && former.saved.value == write.value
 }
 
 /// Explains why a write contradicts the saved record, if it does.
-fn conflict(former: &Record, write: &CheckpointWrite) -> Option<String> {
+fn checkpoint_conflict_error(former: &Record, write: &CheckpointWrite) -> Option<String> {
     let Record { saved, user: (fence, call), .. } = former;
     let is_used = *fence == write.fence && *call != write.call;
     match write.operation {
@@ -131,7 +132,7 @@ fn conflict(former: &Record, write: &CheckpointWrite) -> Option<String> {
             Some(duplicate_name_error(&saved.name))
         }
         Operation::ClaimStep => None,
-        _ if is_repeated(former, write) => None,
+        _ if has_same_version_and_value(former, write) => None,
         Operation::SaveStep if is_planted(Bug::StepOverwritten) => None,
         Operation::SaveStep => Some(format!(
             "step {:?} is already saved with another value, and a step never changes: use the \

@@ -26,7 +26,7 @@ impl Job {
     }
 
     /// Returns whether `input` has run, or is about to run, since this job last started.
-    fn has_outdated_view_of(&self, input: &Self) -> bool {
+    fn started_before_rerun_of(&self, input: &Self) -> bool {
         let Some(run) = &self.run else { return false };
         // Only a job that ignores its inputs can start while one of them is unfinished.
         let ignores_inputs = self.constraints().ignores_after;
@@ -45,7 +45,7 @@ impl Machine {
     /// Returns whether an input has run, or is about to run, since the job last started.
     fn has_stale_inputs(&self, job: &Job) -> bool {
         job.extra.as_ref().is_some_and(|extra| extra.has_stale_inputs)
-            || self.stored_prerequisites(job).any(|(_, input)| job.has_outdated_view_of(input))
+            || self.stored_prerequisites(job).any(|(_, input)| job.started_before_rerun_of(input))
     }
 
     /// Returns whether the job's result or checkpoints are based on stale inputs.
@@ -58,20 +58,25 @@ impl Machine {
     }
 
     /// Returns whether a job must not start, because its checkpoints are based on stale inputs.
-    pub(crate) fn needs_restart(&self, job: &Job) -> bool {
+    pub(crate) fn has_stale_checkpoints(&self, job: &Job) -> bool {
         job.has_checkpoints() && self.rejects_stale_work() && self.has_stale_inputs(job)
     }
 
-    /// Like [`Machine::needs_restart`], for a retry. Unless the retry ignores the prerequisites,
-    /// those that are unfinished will have changed when the job starts.
-    pub(in crate::queue) fn retry_needs_restart(&self, job: &Job, ignores_after: bool) -> bool {
+    /// Like [`Machine::has_stale_checkpoints`], for a retry. Unless the retry ignores the
+    /// prerequisites, those that are unfinished will have changed when the job starts.
+    pub(in crate::queue) fn retry_has_stale_checkpoints(
+        &self,
+        job: &Job,
+        ignores_after: bool,
+    ) -> bool {
         let is_unfinished = |(_, input): (u64, &Job)| !input.status.is_final();
         let will_wait = || !ignores_after && self.stored_prerequisites(job).any(is_unfinished);
-        self.needs_restart(job) || job.has_checkpoints() && self.rejects_stale_work() && will_wait()
+        self.has_stale_checkpoints(job)
+            || job.has_checkpoints() && self.rejects_stale_work() && will_wait()
     }
 
     /// Returns whether retrying members together with this callback can make its checkpoints stale.
-    pub(in crate::queue) fn may_need_restart(&self, callback: &Job) -> bool {
+    pub(in crate::queue) fn retry_may_outdate_checkpoints(&self, callback: &Job) -> bool {
         self.level >= Level::PLACEMENT
             && callback.has_checkpoints()
             && callback.members().is_some_and(|members| members.ended_badly() > 0)
@@ -104,12 +109,12 @@ impl Machine {
     }
 
     /// Marks the dependents that could no longer tell that a purged job had run again.
-    pub(in crate::queue) fn mark_dependents_of_purged(&mut self, purged: &Job) {
+    pub(in crate::queue) fn mark_dependents_stale_on_purge(&mut self, purged: &Job) {
         if self.level < Level::PLACEMENT || !purged.was_retried_manually() {
             return;
         }
         let is_stale =
-            |id: &JobId| self.jobs.get(id).is_some_and(|job| job.has_outdated_view_of(purged));
+            |id: &JobId| self.jobs.get(id).is_some_and(|job| job.started_before_rerun_of(purged));
         let dependents = self.relations.dependents_of(purged).take(PURGE_DEPENDENTS_MAX);
         for id in dependents.filter(is_stale).collect::<Vec<_>>() {
             self.mark_stale_inputs(id);
@@ -117,8 +122,8 @@ impl Machine {
     }
 }
 
-/// Returns the ending of a pending job that [`Machine::needs_restart`].
-pub(in crate::queue) fn stale_checkpoints_end(id: JobId) -> End {
+/// Returns the ending of a pending job that [`Machine::has_stale_checkpoints`].
+pub(in crate::queue) fn stale_checkpoints_failure(id: JobId) -> End {
     let error = stale_error(id, "after this job had started, so its saved steps and cursors are");
     End::decided(Status::Failed, &error)
 }

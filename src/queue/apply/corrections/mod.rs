@@ -20,7 +20,7 @@ impl Machine {
         correction: &Correction,
         for_retry: bool,
     ) -> Result<(), ChangeError> {
-        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(ChangeError::NotFound)?;
         let rule = match (job.status, for_retry) {
             (Status::Pending, false) | (Status::Failed | Status::Cancelled, true) => None,

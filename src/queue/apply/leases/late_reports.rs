@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::jobs::job::{ERROR_BYTES_MAX, Status, StatusUpdate, Verdict};
 use crate::phrases::COMPLETED_LATE;
-use crate::queue::apply::results::split_output;
+use crate::queue::apply::results::split_report_and_kept_output;
 use crate::queue::job::{End, truncate};
 use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
 use crate::queue::machine::Machine;
@@ -17,7 +17,7 @@ impl Machine {
         let job = self.jobs.get(&update.job).filter(|job| job.fence() == Some(update.fence));
         let Some(job) = job.filter(|_| self.level >= Level::RESILIENCE) else { return };
         let Verdict { completed, exit_code, .. } = update.verdict;
-        let (short, kept) = split_output(job, update);
+        let (short, kept) = split_report_and_kept_output(job, update);
         let has_output = job.kept_output().is_some();
         if let Some(ending) = &job.ending {
             if ending.reported || has_output || !ending.printed.is_empty() {

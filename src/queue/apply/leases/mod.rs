@@ -72,7 +72,7 @@ impl Machine {
 
     /// Returns the lease that a running job should have at this age, if that is longer than its
     /// current lease.
-    pub(crate) fn longer_lease_ms(&self, job: &Job, age_ms: u64) -> Option<u64> {
+    pub(crate) fn lease_ms_if_extension_due(&self, job: &Job, age_ms: u64) -> Option<u64> {
         let setup = job.options().setup.as_ref();
         let asked = setup.and_then(|setup| setup.lease);
         let min_ms = setup.and_then(|setup| setup.lease_min_ms).filter(|_| asked.is_none());
@@ -147,21 +147,21 @@ impl Machine {
 
     /// Records a new incarnation's process, if it has declared one. The incarnation adopts the
     /// detached attempts that the process has kept, and the process's other attempts end.
-    pub(in crate::queue) fn attach_process(
+    pub(in crate::queue) fn register_process_and_adopt(
         &mut self,
         worker: &WorkerId,
         claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) {
         let Some(claim) = claim else { return };
-        self.declare_process(worker, claim);
+        self.record_process_claim(worker, claim);
         let kept = kept_fences(claim);
         for job in self.leases.detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
             let Some(attempt) = self.leases.get(job).cloned() else { continue };
             if kept.contains(&attempt.fence) {
                 self.adopt(attempt);
             } else {
-                self.end_detached(job, RETURNED_WITHOUT_ATTEMPT.text(), events);
+                self.end_detached_attempt(job, RETURNED_WITHOUT_ATTEMPT.text(), events);
             }
         }
     }
@@ -172,7 +172,7 @@ impl Machine {
         let LeasedAttempt { job: id, fence, .. } = attempt;
         let is_stopping = self.stopping.get(id).is_some();
         if is_stopping {
-            self.move_stop(id, worker.incarnation);
+            self.transfer_stopping_attempt(id, worker.incarnation);
         } else if worker.has_slot()
             && self.jobs.get(&id).is_some_and(|it| worker.takes(&it.class()))
         {
@@ -185,7 +185,7 @@ impl Machine {
             self.leases.put(LeasedAttempt { detachment: None, ..attempt });
         }
         if !is_stopping {
-            self.allow_late_report(id);
+            self.extend_deadline_on_reconnect(id);
         }
     }
 
@@ -196,15 +196,19 @@ impl Machine {
         index: Index,
         events: &mut Vec<Event>,
     ) {
-        if let Some(attempt) = self.detached_by(job, index) {
+        if let Some(attempt) = self.attempt_detached_at_index(job, index) {
             let fate =
                 format!("{WAS_LOST}, and the lease of {} expired", format_ms(attempt.lease_ms));
-            self.end_detached(job, &fate, events);
+            self.end_detached_attempt(job, &fate, events);
         }
     }
 
     /// Returns a job's attempt if it has been detached since the entry at `index`.
-    pub(crate) fn detached_by(&self, job: JobId, index: Index) -> Option<&LeasedAttempt> {
+    pub(crate) fn attempt_detached_at_index(
+        &self,
+        job: JobId,
+        index: Index,
+    ) -> Option<&LeasedAttempt> {
         self.leases.get(job).filter(|attempt| {
             attempt.detachment.is_some_and(|it| it.index == index)
                 || is_planted(Bug::ExpiryIgnoresAdoption)
@@ -225,24 +229,24 @@ impl Machine {
         }
         let by = self.by.as_ref().map_or(String::new(), |by| format!(" by {}", by.name));
         let fate = format!("{WAS_LOST}, and declared dead{by}");
-        jobs.iter().for_each(|job| self.end_detached(*job, &fate, events));
+        jobs.iter().for_each(|job| self.end_detached_attempt(*job, &fate, events));
         ForgetOutcome::Ended(jobs.len())
     }
 
     /// Detaches the attempts with long leases before a restore makes all workers leave. The workers
     /// of the old cluster may still be running them.
-    pub(in crate::queue) fn detach_all(&mut self) {
+    pub(in crate::queue) fn detach_leased_for_restore(&mut self) {
         for worker in self.registry.iter().cloned().collect::<Vec<_>>() {
             self.detach_attempts(worker, None, None);
         }
     }
 
     /// Ends a detached attempt whose process no longer runs it. `fate` says what the worker did.
-    fn end_detached(&mut self, job: JobId, fate: &str, events: &mut Vec<Event>) {
+    fn end_detached_attempt(&mut self, job: JobId, fate: &str, events: &mut Vec<Event>) {
         let Some(attempt) = self.leases.get(job) else { return };
         let fence = attempt.fence;
         if self.jobs.get(&job).is_none_or(|job| job.status != Status::Running) {
-            return self.end_stop(job, fence);
+            return self.finish_stopping_attempt(job, fence);
         }
         let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
         self.requeue_lost(job, Loss::Died { blame, cause: fate, last: &mut None }, events);

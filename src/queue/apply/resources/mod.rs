@@ -54,17 +54,17 @@ impl Machine {
     }
 
     /// Returns a live command worker's `--queue` and `--dedicated`.
-    pub(crate) fn selection_of(&self, worker: &WorkerId) -> Selection {
+    pub(crate) fn worker_job_selection(&self, worker: &WorkerId) -> Selection {
         self.registry.selection(worker).cloned().unwrap_or_default()
     }
 
     /// Returns whether a job of this size fits on a live worker that has nothing else to do.
-    pub(crate) fn is_large_enough(&self, worker: &Worker, size: &Size) -> bool {
+    pub(crate) fn fits_on_idle_worker(&self, worker: &Worker, size: &Size) -> bool {
         let offer = self.allocations.offer_of(&worker.id);
         let has = |(name, amount): (&str, u64)| {
             offer.and_then(|offer| offer.get(name)).is_some_and(|it| it.amount() >= amount)
         };
-        size.is_plain()
+        size.is_one_slot_without_needs()
             || size.slots() <= worker.slots
                 && size.needs.iter().all(has)
                 && self.supports_leases(&worker.id)
@@ -72,25 +72,34 @@ impl Machine {
 
     /// Returns whether a job of this size fits now on a worker that has a free slot.
     pub(in crate::queue) fn has_room(&self, worker: &Worker, size: &Size) -> bool {
-        size.is_plain()
-            || self.is_large_enough(worker, size) && self.free_capacity(worker).fits(size)
+        size.is_one_slot_without_needs()
+            || self.fits_on_idle_worker(worker, size) && self.free_capacity(worker).fits(size)
     }
 
     /// Reserves a job's size on a worker that has room for it.
-    pub(super) fn grant(&mut self, job: JobId, fence: Fence, worker: &WorkerId, size: &Size) {
-        if size.is_plain() {
+    pub(super) fn allocate_job_resources(
+        &mut self,
+        job: JobId,
+        fence: Fence,
+        worker: &WorkerId,
+        size: &Size,
+    ) {
+        if size.is_one_slot_without_needs() {
             return;
         }
-        let resources = self.allocations.choose(worker, &size.needs).expect("the worker has room");
+        let resources = self
+            .allocations
+            .choose_resources_for(worker, &size.needs)
+            .expect("the worker has room");
         let (worker, extra_slots) = (worker.clone(), size.extra_slots);
         self.allocations.put(Grant { job, fence, worker, extra_slots, resources });
     }
 
     /// Returns an error message if a new job would exceed [`SIZES_MAX`].
-    pub(super) fn size_limit_error(&self, new: &NewJob) -> Option<String> {
+    pub(super) fn distinct_sizes_limit_error(&self, new: &NewJob) -> Option<String> {
         let (size, sizes) = (new.options.as_ref()?.size(), self.indexes.sizes());
         let is_full = self.level < Level::PLACEMENT && sizes.len() >= SIZES_MAX;
-        (is_full && !size.is_plain() && !sizes.contains(&size)).then(|| {
+        (is_full && !size.is_one_slot_without_needs() && !sizes.contains(&size)).then(|| {
             format!(
                 "the unfinished jobs already have {SIZES_MAX} different combinations of slots and \
                  needs: round the amounts, for example memory to whole GiB"
@@ -132,7 +141,8 @@ impl Machine {
 
     /// Returns a live worker's resources, if it has declared any or selects its jobs.
     pub(crate) fn worker_resources(&self, worker: &WorkerId) -> Option<WorkerResources> {
-        let (offered, selection) = (self.allocations.offer_of(worker), self.selection_of(worker));
+        let (offered, selection) =
+            (self.allocations.offer_of(worker), self.worker_job_selection(worker));
         (offered.is_some() || !selection.is_empty()).then(|| WorkerResources {
             worker: worker.clone(),
             offered: offered.cloned().unwrap_or_default(),

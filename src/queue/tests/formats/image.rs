@@ -168,7 +168,7 @@ fn restore_rejects_duplicate_or_reordered_records() {
 }
 
 /// Replaces a sequence number in the only job record.
-fn with_sequence(records: &mut [Vec<u8>], from: u8, to: u8) {
+fn patch_sequence_number(records: &mut [Vec<u8>], from: u8, to: u8) {
     let record = &mut records[1];
     let created = 1_000u16.to_be_bytes();
     let from = [&[from, 0xcd][..], &created].concat();
@@ -187,7 +187,7 @@ fn restore_rejects_duplicate_sequence_numbers_across_queues() {
             rig.submit(NewJob { id: id(number), queue: queue(name), body, options });
         }
         let mut records = records(&rig.machine);
-        with_sequence(&mut records, 2, 1);
+        patch_sequence_number(&mut records, 2, 1);
         let Err(ImageError::Contradiction(why)) = restore(&records) else { panic!("restored") };
         assert!(why.contains("the same sequence number"), "{why}");
     }

@@ -10,7 +10,7 @@ use crate::queue::codec;
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::{IMAGE_VERSION, ImageError};
 use crate::queue::tests::builders::{command, command_with, id, update, worker};
-use crate::queue::tests::rig::{Rig, restore, restored};
+use crate::queue::tests::rig::{Rig, restore, snapshot_round_trip};
 use crate::types::{Fence, Incarnation, JobId, Level, Millis};
 
 fn job_with_interruption_limit(number: u64, interruptions: Option<u32>) -> NewJob {
@@ -109,7 +109,7 @@ fn image_version_follows_the_level() {
     // The version is the first number of the header: [0, [version, ...]].
     let version = |machine: &Machine| machine.records().next().unwrap()[3];
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     rig.raise_level(Level::INTERRUPTIONS);
     interrupt(&mut rig, 1, 2_000);
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION + 1);

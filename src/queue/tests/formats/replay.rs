@@ -80,7 +80,7 @@ fn job(rng: &mut Rng, number: u64) -> NewJob {
     NewJob { queue: queue(&format!("q{}", rng.below(3))), options: Options::shared(options), ..new }
 }
 
-fn rule(rng: &mut Rng) -> QueueChange {
+fn random_queue_change(rng: &mut Rng) -> QueueChange {
     match rng.below(7) {
         0 => QueueChange::Pause,
         1 | 2 => QueueChange::Resume,
@@ -128,7 +128,7 @@ pub(crate) fn next_command(rng: &mut Rng, machine: &Machine, numbers: &mut u64) 
         }
         11 => Command::CancelJob(some(rng, *numbers)),
         12 => Command::RetryJob(some(rng, *numbers)),
-        13 => Command::ChangeQueue(queue(&format!("q{}", rng.below(3))), rule(rng)),
+        13 => Command::ChangeQueue(queue(&format!("q{}", rng.below(3))), random_queue_change(rng)),
         14 if rng.one_in(3) => Command::PurgeJob(some(rng, *numbers)),
         14 => Command::CloseBatch(id(1 + rng.below(*numbers + 1))),
         _ => match workers.get(rng.below(8) as usize) {

@@ -11,7 +11,7 @@ use crate::jobs::options::Options;
 use crate::jobs::reason::Reason;
 use crate::queue::index::dependencies::{CYCLE_JOBS_MAX, DEPENDENTS_PER_ENTRY};
 use crate::queue::tests::builders::{command, command_with, id, pair, payload, update, worker};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{Level, Millis, UniqueKey};
 
 fn ids(numbers: &[u64]) -> JobIds {
@@ -74,7 +74,7 @@ fn job_starts_after_all_prerequisites_complete() {
     assert_eq!(rig.scheduled_jobs(), [id(3), id(4)], "it has kept its place");
     assert_eq!(rig.machine.counts().held, 0);
     assert!(rig.machine.next_wake_ms().is_none(), "nothing is left to be done");
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn failed_prerequisite_applies_the_policy() {
 }
 
 #[test]
-fn finished_prerequisite_counts_immediately() {
+fn already_finished_prerequisite_is_resolved_at_submit() {
     let mut rig = rig();
     rig.submit_all([command(1), command(2)]);
     rig.run(1, true);
@@ -116,7 +116,7 @@ fn finished_prerequisite_counts_immediately() {
     assert_eq!((rig.status(4), rig.status(6)), (Status::Failed, Status::Cancelled));
     assert_eq!(rig.submit(dependent(4, &[1, 2])), SubmitOutcome::Known);
     assert_eq!(rig.submit(dependent(4, &[1])), SubmitOutcome::AlreadyExists, "another content");
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn many_dependents_resolve_over_several_entries() {
     assert_eq!(rig.apply_due_work(), 2);
     assert_eq!(rig.scheduled_jobs().len(), 1000);
     assert_eq!(rig.scheduled_jobs()[0], id(2));
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn retried_prerequisite_blocks_only_later_dependents() {
     rig.apply_due_work();
     assert_eq!((rig.status(2), rig.status(601)), (Status::Failed, Status::Failed));
     assert_eq!(rig.status(700), Status::Pending, "it waits for what is to come");
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
     rig.run(1, true);
     assert_eq!(rig.scheduled_jobs(), [id(700)]);
 }
@@ -204,7 +204,7 @@ fn failure_cascades_through_a_long_chain_over_several_entries() {
     rig.run(1, false);
     assert_eq!(rig.status(100), Status::Failed);
     assert_eq!(rig.status(601), Status::Pending);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
     rig.apply_due_work();
     assert_eq!(rig.status(601), Status::Failed);
     assert_eq!(rig.error(601), format!("job {}, which it is after, failed", id(600)));
@@ -232,7 +232,7 @@ fn dependencies_combine_with_ttl_cancel_delay_and_unique_keys() {
     rig.now += 1_500;
     rig.apply(Command::Tick);
     assert_eq!(rig.scheduled_jobs(), [id(3), id(4)]);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn retried_job_ignores_failed_prerequisites_but_waits_for_unfinished_ones() {
     rig.submit_all([command(1), command(2), dependent(3, &[1, 2])]);
     rig.run(1, false);
     assert_eq!(rig.status(3), Status::Failed);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
     assert_eq!(rig.retry(3), RetryOutcome::Retried);
     assert_eq!(rig.scheduled_jobs(), [id(2)], "2 has not ended");
     rig.run(2, true);
@@ -268,7 +268,7 @@ fn retried_job_ignores_failed_prerequisites_but_waits_for_unfinished_ones() {
     assert!(!rig.scheduled_jobs().contains(&id(5)));
     rig.run(4, true);
     assert!(rig.scheduled_jobs().contains(&id(5)));
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn callback_runs_when_its_closed_batch_has_finished() {
     rig.submit_all([member(5, 1)]);
     rig.run(4, true);
     assert_eq!(rig.scheduled_jobs(), [id(5)]);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
     cancel(&mut rig, 5);
     assert_eq!(rig.scheduled_jobs(), [id(1)]);
     let released = Members { completed: 2, failed: 1, cancelled: 1, ..Members::default() };
@@ -302,11 +302,11 @@ fn callback_runs_when_its_closed_batch_has_finished() {
     rig.retry(3);
     rig.run(3, true);
     assert_eq!(members(&rig, 1), Members { closed: true, released: true, ..released });
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
-fn closing_runs_an_empty_batch_and_rejects_a_non_batch() {
+fn closing_an_empty_batch_runs_its_callback_and_a_non_batch_is_rejected() {
     let mut rig = rig();
     rig.submit_all([callback(1), command(2)]);
     close(&mut rig, 1);
@@ -335,12 +335,12 @@ fn callback_applies_its_failure_policy() {
         assert_eq!(rig.status(1), status);
         if status != Status::Pending {
             assert_eq!(rig.error(1), "1 of the 2 jobs of its batch failed or were cancelled");
-            restored(&rig.machine);
+            snapshot_round_trip(&rig.machine);
             // An explicit retry is still allowed.
             rig.retry(1);
         }
         assert_eq!(rig.scheduled_jobs(), [id(1)]);
-        restored(&rig.machine);
+        snapshot_round_trip(&rig.machine);
     }
 }
 
@@ -355,7 +355,7 @@ fn callback_retried_with_its_member_runs_after_it() {
         rig.run(2, false);
         assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
         rig.apply(Command::RetryJob(ids.into_iter().chain([3]).map(id).collect()));
-        restored(&rig.machine);
+        snapshot_round_trip(&rig.machine);
         assert_eq!(rig.scheduled_jobs(), [id(2)], "{ids:?}");
         rig.run(2, true);
         assert_eq!(rig.scheduled_jobs(), [id(1)]);
@@ -373,7 +373,7 @@ fn failed_chain_emits_no_due_change_and_retries_in_order() {
     let is_due = |it: &Change| it.what == What::Due;
     assert!(!rig.changes.iter().any(is_due), "{:?}", rig.changes);
     rig.apply(Command::RetryJob([3, 2, 1].map(id).to_vec()));
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
     for number in 1..=3 {
         assert_eq!(rig.scheduled_jobs(), [id(number)]);
         rig.run(number, true);
@@ -408,7 +408,7 @@ fn cancelled_callback_rejects_new_members_and_waits_again_after_a_retry() {
     rig.run(2, true);
     close(&mut rig, 1);
     assert_eq!(rig.scheduled_jobs(), [id(1)]);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -447,7 +447,7 @@ fn member_that_depends_on_its_own_callback_is_rejected() {
         ..Options::default()
     };
     rig.submit_all([command_with(9, options)]);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -493,7 +493,7 @@ fn reused_callback_id_ignores_earlier_members() {
     rig.submit_all([callback(1), member(3, 1)]);
     rig.run(2, true);
     assert_eq!(members(&rig, 1), Members { open: 1, ..Members::default() });
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }
 
 #[test]
@@ -553,5 +553,5 @@ fn purged_prerequisite_keeps_its_outcome_from_level_6() {
     rig.submit(dependent_with_policy(15, &[3], AfterFailed::Run));
     assert_eq!((rig.status(13), rig.status(14)), (Status::Failed, Status::Cancelled));
     assert_eq!(rig.scheduled_jobs(), [id(12), id(15)]);
-    restored(&rig.machine);
+    snapshot_round_trip(&rig.machine);
 }

@@ -25,7 +25,7 @@ fn element(position: u64) -> NewJob {
     NewJob { id: element_id(id(ARRAY), position), ..job }
 }
 
-fn array(size: u32, submitted: u64) -> Rig {
+fn rig_with_array(size: u32, submitted: u64) -> Rig {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(4);
     let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
     rig.submit_all([command_with(ARRAY, Options { hold: true, setup, ..Options::default() })]);
@@ -53,7 +53,7 @@ fn each_option_of_an_array_requires_level_9() {
 }
 
 #[test]
-fn array_parent_needs_no_worker_and_has_no_task() {
+fn array_parent_has_no_missing_worker_reason_or_task_name() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let meta = [("task", "sweep")].into_iter().collect();
@@ -69,7 +69,7 @@ fn array_parent_needs_no_worker_and_has_no_task() {
 }
 
 /// Returns a cluster that keeps no finished job, with an array and the job that waits for it.
-fn merged_array(level: Level, size: u32, is_in_batch: bool) -> Rig {
+fn rig_with_array_and_reader(level: Level, size: u32, is_in_batch: bool) -> Rig {
     let mut rig = Rig::with_round_trips(level).with_worker(4);
     rig.apply(Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }));
     let hold = Options { hold: true, ..Options::default() };
@@ -95,7 +95,7 @@ fn stored_elements(rig: &Rig, size: u32) -> usize {
 fn elements_are_kept_until_the_dependent_of_their_array_completes() {
     for is_in_batch in [false, true] {
         for (level, kept) in [(Level::PLACEMENT, 0), (Level::ELEMENTS, 5)] {
-            let rig = &mut merged_array(level, 5, is_in_batch);
+            let rig = &mut rig_with_array_and_reader(level, 5, is_in_batch);
             (0..5).for_each(|position| run(rig, position, true));
             rig.apply_due_work();
             assert_eq!((rig.status(ARRAY), stored_elements(rig, 5)), (Status::Completed, kept));
@@ -112,10 +112,10 @@ fn elements_are_kept_until_the_dependent_of_their_array_completes() {
 
 #[test]
 fn element_retention_moves_to_the_dependent_over_several_entries() {
-    let rig = &mut merged_array(Level::ELEMENTS, 400, false).unchecked();
+    let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 400, false).unchecked();
     (0..400).for_each(|position| run(rig, position, true));
     let is_passed_on = |rig: &Rig, position| {
-        rig.machine.job(element(position).id).unwrap().retained_for() == Some(id(MERGE))
+        rig.machine.job(element(position).id).unwrap().retaining_reader_id() == Some(id(MERGE))
     };
     let passed_on = |rig: &Rig| (0..400).filter(|position| is_passed_on(rig, *position)).count();
     assert!(passed_on(rig) < 100);
@@ -126,7 +126,7 @@ fn element_retention_moves_to_the_dependent_over_several_entries() {
 #[test]
 fn only_the_array_and_its_direct_dependents_can_read_elements() {
     for is_in_batch in [false, true] {
-        let rig = &mut merged_array(Level::ELEMENTS, 1, is_in_batch);
+        let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 1, is_in_batch);
         let after = JobIds::new([id(MERGE)]);
         rig.submit_all([command_with(3, Options { after, ..Options::default() })]);
         let element = rig.machine.job(element(0).id).unwrap();
@@ -137,7 +137,7 @@ fn only_the_array_and_its_direct_dependents_can_read_elements() {
 
 #[test]
 fn failed_element_is_the_cause_of_failed_dependents() {
-    let rig = &mut merged_array(Level::ELEMENTS, 2, false);
+    let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 2, false);
     run(rig, 0, true);
     run(rig, 1, false);
     let failed = &**rig.machine.job(element(1).id).unwrap();
@@ -147,16 +147,16 @@ fn failed_element_is_the_cause_of_failed_dependents() {
 }
 
 #[test]
-fn why_counts_the_elements_that_were_not_submitted() {
-    let rig = array(6, 2);
+fn explain_counts_unsubmitted_array_elements() {
+    let rig = rig_with_array(6, 2);
     let text = rig.reason(ARRAY, "array");
     assert!(text.contains("6 elements: 2 pending, 4 not submitted") && text.contains("--id"));
     assert!(rig.machine.explain(id(ARRAY)).unwrap().keys().all(|it| !it.text.contains("batch")));
 }
 
 #[test]
-fn why_has_no_details_of_an_element_in_another_queue() {
-    let mut rig = array(1, 0);
+fn explain_hides_details_of_an_element_in_another_queue() {
+    let mut rig = rig_with_array(1, 0);
     rig.submit_all([NewJob { queue: QueueName::new("hidden").unwrap(), ..element(0) }]);
     let why = rig.machine.explain(id(ARRAY)).unwrap();
     assert_eq!(why.keys().map(|it| it.reason).collect::<Vec<_>>(), ["batch", "array", "element"]);
@@ -174,7 +174,7 @@ fn an_array_cannot_have_a_ttl() {
 
 #[test]
 fn an_incomplete_array_never_completes() {
-    let rig = &mut array(3, 1);
+    let rig = &mut rig_with_array(3, 1);
     run(rig, 0, true);
     rig.apply(Command::PurgeJob(vec![element(0).id]));
     assert_eq!(rig.status(ARRAY), Status::Pending);
@@ -186,7 +186,7 @@ fn an_incomplete_array_never_completes() {
 
 #[test]
 fn a_retry_of_an_array_without_its_elements_changes_nothing() {
-    let rig = &mut array(1, 1);
+    let rig = &mut rig_with_array(1, 1);
     rig.submit_all([command_with(100, Options::default())]);
     rig.cancel(100);
     run(rig, 0, false);
@@ -202,7 +202,7 @@ fn a_retry_of_an_array_without_its_elements_changes_nothing() {
 
 #[test]
 fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
-    let rig = &mut array(1, 1);
+    let rig = &mut rig_with_array(1, 1);
     let (after, after_failed) = (JobIds::new([id(ARRAY)]), Some(AfterFailed::Run));
     rig.submit_all([command_with(100, Options { after, after_failed, ..Options::default() })]);
     run(rig, 0, false);
@@ -244,7 +244,7 @@ fn dependents_wait_until_a_cancelled_array_has_stopped() {
     rig.submit_all([dependent(102)]);
     assert_eq!(rig.scheduled_jobs().len(), 0);
     rig.report(StatusUpdate { job, fence, verdict: verdict(false) });
-    let mut started = rig.start();
+    let mut started = rig.start_scheduled_jobs();
     started.sort_unstable();
     assert_eq!(started, [100, 101, 102]);
 }
@@ -252,7 +252,7 @@ fn dependents_wait_until_a_cancelled_array_has_stopped() {
 proptest! {
     #[test]
     fn status_follows_the_elements(steps in prop::collection::vec((0..6_u8, 0..2_u64), 0..16)) {
-        let rig = &mut array(2, 2);
+        let rig = &mut rig_with_array(2, 2);
         for (step, position) in steps {
             let ids = vec![element(position).id];
             match step {

@@ -44,7 +44,7 @@ fn stage(operation: u64, action: Action, offset: u32, ids: &[JobId]) -> Command 
     })
 }
 
-fn run(operation: u64, count: usize) -> Command {
+fn run_staged_command(operation: u64, count: usize) -> Command {
     let (operation, count) = (OperationId(id(operation)), count.try_into().unwrap());
     Command::RunStaged(RunStaged { operation, count, from: 0 })
 }
@@ -53,11 +53,14 @@ fn start(rig: &mut Rig, operation: u64, action: Action, ids: &[JobId]) {
     for (offset, part) in (0..).step_by(100).zip(ids.chunks(100)) {
         rig.apply(stage(operation, action, offset, part));
     }
-    assert_eq!(rig.apply(run(operation, ids.len())), Outcome::Bulk(BulkOutcome::Unfinished));
+    assert_eq!(
+        rig.apply(run_staged_command(operation, ids.len())),
+        Outcome::Bulk(BulkOutcome::Unfinished)
+    );
 }
 
 /// Applies entries while work is due, and continues from a snapshot before each one.
-fn finish(rig: &mut Rig) {
+fn drain_due_work(rig: &mut Rig) {
     while rig.is_work_due() {
         rig.restore();
         rig.apply(Command::Tick);
@@ -101,10 +104,10 @@ fn stepwise_operation_equals_a_single_entry() {
             ids.sort_by_cached_key(|_| random_below(&mut rng, u64::MAX));
             ids.truncate(count);
             start(&mut stepwise, operation, action, &ids);
-            finish(&mut stepwise);
+            drain_due_work(&mut stepwise);
             ids.reverse();
             at_once.apply(whole(ids));
-            finish(&mut at_once);
+            drain_due_work(&mut at_once);
             for id in &all {
                 let state =
                     |it: &Rig| it.machine.job(*id).map(|it| (it.status, it.waits(), it.is_held()));
@@ -115,7 +118,7 @@ fn stepwise_operation_equals_a_single_entry() {
 }
 
 #[test]
-fn only_other_queues_start_jobs_during_an_operation() {
+fn bulk_operation_blocks_job_starts_only_in_its_queue() {
     let (mut rig, ids) = with_jobs(1000, |_| Options::default());
     rig.apply(Command::SubmitJob(vec![job(1000, "other", Options::default())]));
     rig.register_commands("w", 8);
@@ -126,7 +129,7 @@ fn only_other_queues_start_jobs_during_an_operation() {
     assert!(reasons.iter().all(|it| it.name() != "next"), "{reasons:?}");
     let outdated = Command::AssignJob(vec![Pair { job: id(999), ..pair(0, "w", 1) }]);
     assert_eq!(rig.apply(outdated), Outcome::Assigned(0));
-    finish(&mut rig);
+    drain_due_work(&mut rig);
     assert_eq!(rig.scheduled_jobs(), [id(0), id(1000)]);
 }
 
@@ -142,7 +145,7 @@ fn repeated_commands_change_nothing() {
     let finished =
         Outcome::Bulk(BulkOutcome::Finished { action: Action::Retry, rejected, more: false });
     for _ in 0..2 {
-        assert_eq!(rig.apply(run(0, 3)), finished);
+        assert_eq!(rig.apply(run_staged_command(0, 3)), finished);
     }
     assert_eq!(rig.machine.counts().cancelled, 2);
 }
@@ -151,14 +154,16 @@ fn repeated_commands_change_nothing() {
 fn incompletely_staged_operation_never_runs() {
     let (mut rig, ids) = with_jobs(4, |_| Options::default());
     rig.apply(stage(0, Action::Cancel, 0, &ids[..2]));
-    for wrong in
-        [stage(0, Action::Cancel, 3, &ids[3..]), stage(0, Action::Purge, 2, &ids[2..]), run(0, 4)]
-    {
+    for wrong in [
+        stage(0, Action::Cancel, 3, &ids[3..]),
+        stage(0, Action::Purge, 2, &ids[2..]),
+        run_staged_command(0, 4),
+    ] {
         assert_eq!(rig.apply(wrong), Outcome::Bulk(BulkOutcome::Mismatch));
     }
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now + 60_000)));
     rig.advance_clock(60_000);
-    for late in [stage(0, Action::Cancel, 2, &ids[2..]), run(0, 2)] {
+    for late in [stage(0, Action::Cancel, 2, &ids[2..]), run_staged_command(0, 2)] {
         assert_eq!(rig.apply(late), Outcome::Bulk(BulkOutcome::NotFound));
     }
     assert_eq!(rig.machine.counts().pending, 4);
@@ -174,17 +179,17 @@ fn submitter_cannot_block_or_run_the_operation_of_an_admin() {
         assert_eq!(outcome == Outcome::Bulk(BulkOutcome::Exhausted), operation == 64);
     }
     start(&mut rig, 65, Action::Cancel, &ids);
-    assert_eq!(rig.apply(signed(run(65, 1))), Outcome::Bulk(BulkOutcome::NotFound));
-    finish(&mut rig);
+    assert_eq!(rig.apply(signed(run_staged_command(65, 1))), Outcome::Bulk(BulkOutcome::NotFound));
+    drain_due_work(&mut rig);
     assert_eq!(rig.machine.counts().cancelled, 1);
 }
 
 #[test]
-fn only_reported_operations_are_evicted() {
+fn bulk_operation_is_evicted_only_after_its_result_is_reported() {
     let (mut rig, ids) = with_jobs(1, |_| Options::default());
     (0..64).for_each(|operation| start(&mut rig, operation, Action::Cancel, &ids));
     let another = stage(64, Action::Cancel, 0, &ids);
     assert_eq!(rig.apply(another.clone()), Outcome::Bulk(BulkOutcome::Exhausted));
-    rig.apply(run(5, 1));
+    rig.apply(run_staged_command(5, 1));
     assert_eq!(rig.apply(another), Outcome::Bulk(BulkOutcome::Unfinished));
 }

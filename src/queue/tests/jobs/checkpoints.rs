@@ -22,17 +22,21 @@ fn rig_with_running_job(retries: u32) -> Rig {
     rig
 }
 
-fn step(rig: &Rig, name: &str, value: impl Into<Bytes>) -> CheckpointWrite {
+fn save_step_write(rig: &Rig, name: &str, value: impl Into<Bytes>) -> CheckpointWrite {
     let write = CheckpointWrite::new(rig.attempt(1), Operation::SaveStep, name);
     CheckpointWrite { value: value.into(), ..write }
 }
 
-fn cursor(rig: &Rig, version: u64, value: &'static str) -> CheckpointWrite {
-    CheckpointWrite { operation: Operation::SaveCursor, version, ..step(rig, "rows", value) }
+fn save_cursor_write(rig: &Rig, version: u64, value: &'static str) -> CheckpointWrite {
+    CheckpointWrite {
+        operation: Operation::SaveCursor,
+        version,
+        ..save_step_write(rig, "rows", value)
+    }
 }
 
-fn claim(rig: &Rig, name: &str, call: u64) -> CheckpointWrite {
-    CheckpointWrite { operation: Operation::ClaimStep, call, ..step(rig, name, "") }
+fn claim_step_write(rig: &Rig, name: &str, call: u64) -> CheckpointWrite {
+    CheckpointWrite { operation: Operation::ClaimStep, call, ..save_step_write(rig, name, "") }
 }
 
 /// Applies the writes in one entry, and returns a word for each outcome, or a claimed value.
@@ -64,12 +68,19 @@ fn fail(rig: &mut Rig) {
 #[test]
 fn a_step_keeps_its_first_value() {
     let rig = &mut rig_with_running_job(1);
-    let writes =
-        [step(rig, "b", "1"), step(rig, "b", "1"), step(rig, "b", "2"), step(rig, "a", "")];
+    let writes = [
+        save_step_write(rig, "b", "1"),
+        save_step_write(rig, "b", "1"),
+        save_step_write(rig, "b", "2"),
+        save_step_write(rig, "a", ""),
+    ];
     assert_eq!(write(rig, writes), ["ok", "ok", "conflict", "ok"]);
     fail(rig);
     rig.try_assign(1);
-    let writes = [step(rig, "b", "2"), CheckpointWrite { name: "b".into(), ..cursor(rig, 1, "1") }];
+    let writes = [
+        save_step_write(rig, "b", "2"),
+        CheckpointWrite { name: "b".into(), ..save_cursor_write(rig, 1, "1") },
+    ];
     assert_eq!(write(rig, writes), ["conflict", "conflict"]);
     assert_eq!(saved_checkpoints(rig), ["b=1", "a="]);
 }
@@ -77,7 +88,11 @@ fn a_step_keeps_its_first_value() {
 #[test]
 fn only_the_running_attempt_writes_checkpoints() {
     let rig = &mut rig_with_running_job(1);
-    let old = [step(rig, "a", "1"), cursor(rig, 1, "1"), claim(rig, "a", 1)];
+    let old = [
+        save_step_write(rig, "a", "1"),
+        save_cursor_write(rig, 1, "1"),
+        claim_step_write(rig, "a", 1),
+    ];
     fail(rig);
     assert_eq!(write(rig, old.clone()), ["stale"; 3]);
     rig.try_assign(1);
@@ -89,7 +104,7 @@ fn only_the_running_attempt_writes_checkpoints() {
 fn a_late_save_does_not_rewind_a_cursor() {
     let rig = &mut rig_with_running_job(0);
     let writes = [(1, "a"), (3, "c"), (3, "c"), (1, "a"), (2, "b"), (3, "x"), (0, "y")];
-    let writes = writes.map(|(version, value)| cursor(rig, version, value));
+    let writes = writes.map(|(version, value)| save_cursor_write(rig, version, value));
     let outcomes = ["ok", "ok", "ok", "conflict", "conflict", "conflict", "invalid"];
     assert_eq!(
         (write(rig, writes), saved_checkpoints(rig)),
@@ -100,12 +115,18 @@ fn a_late_save_does_not_rewind_a_cursor() {
 #[test]
 fn step_name_can_be_claimed_once_per_attempt() {
     let rig = &mut rig_with_running_job(1);
-    let save = |call| CheckpointWrite { call, ..step(rig, "a", "value") };
-    let writes = [claim(rig, "a", 1), claim(rig, "a", 2), save(2), save(1), claim(rig, "a", 3)];
+    let save = |call| CheckpointWrite { call, ..save_step_write(rig, "a", "value") };
+    let writes = [
+        claim_step_write(rig, "a", 1),
+        claim_step_write(rig, "a", 2),
+        save(2),
+        save(1),
+        claim_step_write(rig, "a", 3),
+    ];
     assert_eq!(write(rig, writes), ["ok", "ok", "ok", "conflict", "conflict"]);
     fail(rig);
     rig.try_assign(1);
-    let writes = [4, 4, 5].map(|call| claim(rig, "a", call));
+    let writes = [4, 4, 5].map(|call| claim_step_write(rig, "a", call));
     assert_eq!(write(rig, writes), ["value", "value", "conflict"]);
 }
 
@@ -119,20 +140,20 @@ fn checkpoint_progress_refunds_attempts_lost_with_workers() {
         rig.try_assign(1);
     };
     for number in 1..=5 {
-        lose_after(rig, step(rig, &number.to_string(), ""));
+        lose_after(rig, save_step_write(rig, &number.to_string(), ""));
     }
-    lose_after(rig, cursor(rig, 1, "same"));
-    assert_eq!(rig.state(1), (Status::Running, 7));
-    lose_after(rig, cursor(rig, 2, "same"));
-    lose_after(rig, step(rig, "1", ""));
-    assert_eq!(rig.state(1), (Status::Failed, 8));
+    lose_after(rig, save_cursor_write(rig, 1, "same"));
+    assert_eq!(rig.status_and_attempt(1), (Status::Running, 7));
+    lose_after(rig, save_cursor_write(rig, 2, "same"));
+    lose_after(rig, save_step_write(rig, "1", ""));
+    assert_eq!(rig.status_and_attempt(1), (Status::Failed, 8));
 }
 
 #[test]
 fn only_a_successful_restart_discards_checkpoints() {
     let rig = &mut rig_with_running_job(0);
     let (restart, retried) = (Command::RestartJob(vec![id(1)], false), vec![RetryOutcome::Retried]);
-    write(rig, [step(rig, "a", "1")]);
+    write(rig, [save_step_write(rig, "a", "1")]);
     assert_ne!(rig.apply(restart.clone()), Outcome::Retried(retried.clone()));
     fail(rig);
     assert_eq!(rig.apply(Command::RetryJob(vec![id(1)])), Outcome::Retried(retried.clone()));
@@ -144,32 +165,36 @@ fn only_a_successful_restart_discards_checkpoints() {
 }
 
 #[test]
-fn limits_are_exact() {
+fn checkpoint_limits_accept_the_maximum_and_reject_one_more() {
     let rig = &mut rig_with_running_job(0);
     let names =
         ["x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1), "".into(), "a\n".into()];
     assert_eq!(
-        write(rig, names.map(|it| step(rig, &it, ""))),
+        write(rig, names.map(|it| save_step_write(rig, &it, ""))),
         ["ok", "invalid", "invalid", "invalid"]
     );
-    assert_eq!(write(rig, [step(rig, "large", vec![0; VALUE_BYTES_MAX + 1])]), ["invalid"]);
+    assert_eq!(
+        write(rig, [save_step_write(rig, "large", vec![0; VALUE_BYTES_MAX + 1])]),
+        ["invalid"]
+    );
     let large = (0..JOB_BYTES_MAX / VALUE_BYTES_MAX).map(|it| format!("large {it}"));
-    let large: Vec<_> = large.map(|name| step(rig, &name, vec![0; VALUE_BYTES_MAX])).collect();
+    let large: Vec<_> =
+        large.map(|name| save_step_write(rig, &name, vec![0; VALUE_BYTES_MAX])).collect();
     assert!(write(rig, large).iter().all(|it| it == "ok"));
-    assert_eq!(write(rig, [step(rig, "one byte", "x")]), ["invalid"]);
-    let rest =
-        (saved_checkpoints(rig).len()..CHECKPOINTS_MAX).map(|it| step(rig, &it.to_string(), ""));
+    assert_eq!(write(rig, [save_step_write(rig, "one byte", "x")]), ["invalid"]);
+    let rest = (saved_checkpoints(rig).len()..CHECKPOINTS_MAX)
+        .map(|it| save_step_write(rig, &it.to_string(), ""));
     let rest: Vec<_> = rest.collect();
     assert!(write(rig, rest).iter().all(|it| it == "ok"));
-    assert_eq!(write(rig, [step(rig, "one more", "")]), ["invalid"]);
+    assert_eq!(write(rig, [save_step_write(rig, "one more", "")]), ["invalid"]);
 }
 
 #[test]
 fn full_queue_has_limited_headroom_for_checkpoints() {
     let rig = &mut rig_with_running_job(0);
-    write(rig, [step(rig, "filler", vec![0; 40_000])]);
+    write(rig, [save_step_write(rig, "filler", vec![0; 40_000])]);
     let resident_bytes_max = rig.machine.resident_bytes();
     rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
-    let writes = ["a", "b"].map(|name| step(rig, name, vec![0; 8000]));
+    let writes = ["a", "b"].map(|name| save_step_write(rig, name, vec![0; 8000]));
     assert_eq!(write(rig, writes), ["ok", "exhausted"]);
 }

@@ -9,7 +9,7 @@ use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
 use crate::queue::tests::builders::{command, command_with, id, payload, tags};
 use crate::queue::tests::properties::{Op, op, run};
-use crate::queue::tests::rig::{NONE, Rig, restored};
+use crate::queue::tests::rig::{NONE, Rig, snapshot_round_trip};
 use crate::types::{GroupName, Level};
 
 fn update(rig: &mut Rig, number: u64, correction: Correction, for_retry: bool) -> bool {
@@ -23,24 +23,24 @@ fn priority(priority: u8) -> Correction {
     Correction { priority: Some(priority), ..Correction::default() }
 }
 
-fn need(pairs: &[(&str, u64)]) -> Correction {
+fn needs_correction(pairs: &[(&str, u64)]) -> Correction {
     let need = pairs.iter().map(|(name, amount)| ((*name).to_owned(), *amount)).collect();
     Correction { need, ..Correction::default() }
 }
 
 #[test]
-fn the_scheduler_follows_an_update() {
+fn scheduler_uses_updated_priority_resources_and_tags() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     let tagged = Options { tags: tags(&["typo"]), ..Options::default() };
     rig.submit_all([command(1), command(2), command_with(3, tagged)]);
     assert!(update(rig, 2, priority(9), false));
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.finish(2, true);
-    assert!(update(rig, 1, need(&[("gpu", 1)]), false));
-    assert_eq!(rig.start(), NONE);
+    assert!(update(rig, 1, needs_correction(&[("gpu", 1)]), false));
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(!rig.try_assign(1), "an assignment from before the update is skipped");
     assert!(update(rig, 3, Correction { tags: Some(tags(&[])), ..Correction::default() }, false));
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
 }
 
 #[test]
@@ -59,13 +59,13 @@ fn update_and_corrected_retry_depend_on_job_status() {
 }
 
 #[test]
-fn needs_are_merged_up_to_their_limit() {
+fn update_merges_resource_needs_up_to_eight_entries() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
     rig.submit_commands([1]);
     let eight = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| (name, 1));
-    assert!(update(rig, 1, need(&eight), false));
-    assert!(!update(rig, 1, need(&[("i", 1)]), false));
-    assert!(update(rig, 1, need(&[("a", 0), ("b", 2), ("i", 1)]), false));
+    assert!(update(rig, 1, needs_correction(&eight), false));
+    assert!(!update(rig, 1, needs_correction(&[("i", 1)]), false));
+    assert!(update(rig, 1, needs_correction(&[("a", 0), ("b", 2), ("i", 1)]), false));
     assert_eq!(rig.job(1).size().needs.as_str(), "b=2,c=1,d=1,e=1,f=1,g=1,h=1,i=1");
 }
 
@@ -107,7 +107,7 @@ proptest! {
         let mut machine = Machine::new();
         machine.apply_level(machine.applied_index().next(), Level::PLACEMENT);
         run(&mut machine, &ops, &mut |machine, _, _| machine.assert_consistent());
-        prop_assert_eq!(restored(&machine).recount(), machine.digest());
+        prop_assert_eq!(snapshot_round_trip(&machine).recount(), machine.digest());
     }
 
     #[test]

@@ -56,7 +56,7 @@ fn naive_search(machine: &Machine, callback: JobId, after: &[JobId]) -> SearchRe
     SearchResult::NoCycle
 }
 
-fn submit_search_result(outcome: &SubmitOutcome, callback: JobId) -> SearchResult {
+fn search_result_from_outcome(outcome: &SubmitOutcome, callback: JobId) -> SearchResult {
     match outcome {
         SubmitOutcome::Created => SearchResult::NoCycle,
         SubmitOutcome::Invalid(text) if text.contains("of the job's own batch") => {
@@ -108,7 +108,7 @@ fn random_linked_jobs(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> 
 }
 
 /// Creates callbacks, some jobs, and `waiting` dependents of the first callback.
-fn random_queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Rig, u64) {
+fn rig_with_random_graph(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Rig, u64) {
     let mut rig = Rig::new().unchecked();
     let mut jobs: Vec<NewJob> =
         (1..=callbacks).map(|number| linked_job(number, None, Vec::new(), true)).collect();
@@ -130,7 +130,7 @@ fn batched_submits_get_the_same_cycle_checks_as_single_ones() {
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
         let waiting = dependent_count(&mut rng, seed);
-        let (mut alone, first) = random_queue(&mut rng, callback_count(seed), waiting);
+        let (mut alone, first) = rig_with_random_graph(&mut rng, callback_count(seed), waiting);
         let mut together = alone.clone();
         let entry = random_linked_jobs(&mut rng, callback_count(seed), first, 70);
         let mut expected = Vec::new();
@@ -144,7 +144,7 @@ fn batched_submits_get_the_same_cycle_checks_as_single_ones() {
             let outcome = submit(&mut alone, vec![new.clone()]).remove(0);
             if let Some((callback, found)) = found {
                 assert_eq!(
-                    submit_search_result(&outcome, callback),
+                    search_result_from_outcome(&outcome, callback),
                     found,
                     "seed {seed}, job {}",
                     new.id
@@ -181,7 +181,7 @@ fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
         let waiting = dependent_count(&mut rng, seed);
-        let (mut alone, first) = random_queue(&mut rng, callback_count(seed), waiting);
+        let (mut alone, first) = rig_with_random_graph(&mut rng, callback_count(seed), waiting);
         submit(&mut alone, random_linked_jobs(&mut rng, callback_count(seed), first, 70));
         let ids: Vec<JobId> =
             (first..first + 70).map(id).filter(|id| alone.machine.job(*id).is_some()).collect();
@@ -270,7 +270,7 @@ fn first_member_of_each_batch_gets_the_same_search_budget() {
     let new = |batch: &u64| linked_job(20_000 + batch, Some(*batch), vec![11], false);
     let outcomes = submit(&mut rig, batches.iter().map(new).collect());
     let judged =
-        outcomes.iter().zip(batches).map(|(it, batch)| submit_search_result(it, id(batch)));
+        outcomes.iter().zip(batches).map(|(it, batch)| search_result_from_outcome(it, id(batch)));
     assert_eq!(judged.collect::<Vec<_>>(), expected);
 }
 

@@ -21,7 +21,7 @@ fn final_report_and_final_exit_code_skip_the_retries() {
         member_with(number, "", Options { retries: 5, setup, ..Options::default() })
     };
     rig.apply(Command::SubmitJob(vec![job(1, 2), job(2, 1), job(3, 2)]));
-    assert_eq!(rig.start(), [1, 2, 3]);
+    assert_eq!(rig.start_scheduled_jobs(), [1, 2, 3]);
     rig.fail(1, NextStep::Final);
     // Each attempt exits with code 1.
     rig.finish(2, false);
@@ -35,22 +35,22 @@ fn retry_after_is_exact_bounded_and_uses_no_attempt() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &[""]);
     rig.submit(member_with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::RetryAfter(5_000));
     rig.advance_clock(4_999);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.advance_clock(1);
     for _ in 1..RETRIES_MAX {
-        assert_eq!(rig.start(), [1]);
+        assert_eq!(rig.start_scheduled_jobs(), [1]);
         rig.fail(1, NextStep::RetryAfter(0));
     }
-    assert_eq!((rig.start(), rig.status(2)), (vec![1], Status::Pending));
+    assert_eq!((rig.start_scheduled_jobs(), rig.status(2)), (vec![1], Status::Pending));
     rig.fail(1, NextStep::RetryAfter(0));
     assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
-fn counted_delays_and_errors_share_the_retries() {
+fn counted_delays_and_errors_use_the_same_retry_budget() {
     let steps = [NextStep::Usual, NextStep::CountedRetryAfter(0), NextStep::RetryAfter(0)];
     // Each sequence of four failures is a number in base 3.
     for sequence in 0..81 {
@@ -58,7 +58,7 @@ fn counted_delays_and_errors_share_the_retries() {
         rig.submit(member_with(1, "", Options { retries: 2, backoff_ms: 0, ..Options::default() }));
         let mut used = 0;
         for next in [1, 3, 9, 27].map(|digit| steps[sequence / digit % 3]) {
-            assert_eq!(rig.start(), [1]);
+            assert_eq!(rig.start_scheduled_jobs(), [1]);
             rig.fail(1, next);
             used += u32::from(next != NextStep::RetryAfter(0));
             assert_eq!(rig.status(1) == Status::Failed, used > 2, "sequence {sequence}");
@@ -74,22 +74,22 @@ fn counted_delay_is_exact_and_holds_its_group() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit(member_with(1, "a", Options { retries: 1, ..Options::default() }));
     rig.submit(member_with(2, "a", Options::default()));
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::CountedHoldGroup(5_000));
     rig.advance_clock(4_999);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.advance_clock(1);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::CountedRetryAfter(5_000));
-    assert_eq!((rig.status(1), rig.start()), (Status::Failed, vec![2]));
+    assert_eq!((rig.status(1), rig.start_scheduled_jobs()), (Status::Failed, vec![2]));
 }
 
 #[test]
-fn assignments_offer_counted_delays_from_level_9() {
+fn assignments_advertise_counted_delay_support_from_level_9() {
     for (level, expected) in [(Level::RESILIENCE, false), (Level::PLACEMENT, true)] {
         let mut rig = Rig::at_level(level).with_worker(1);
         rig.submit(member_with(1, "", Options { retries: 1, ..Options::default() }));
-        assert_eq!(rig.start(), [1]);
+        assert_eq!(rig.start_scheduled_jobs(), [1]);
         let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
         assert_eq!(sent[0].details().counts_delays, expected);
     }
@@ -99,22 +99,22 @@ fn assignments_offer_counted_delays_from_level_9() {
 fn hold_blocks_only_its_group_and_outlives_its_job() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["a", "a", "b"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::HoldGroup(5_000));
     rig.cancel(1);
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
     rig.finish(3, true);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(rig.reason(2, "group_held").contains("until 1970-01-01T00:00:06Z"));
     rig.advance_clock(5_000);
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
 }
 
 #[test]
 fn run_now_ends_delays_and_holds_but_not_dependencies() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &["a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     let later = || Options { delay_ms: Some(60_000), ..Options::default() };
     rig.submit(member_with(2, "", later()));
@@ -122,19 +122,19 @@ fn run_now_ends_delays_and_holds_but_not_dependencies() {
     let outcome = rig.apply(Command::RunNow([1, 2, 3, 4].map(id).into()));
     let results = vec![Ok(()), Ok(()), Ok(()), Err(ChangeError::NotFound)];
     assert_eq!(outcome, Outcome::JobsChanged(results));
-    assert_eq!(rig.start().len(), 2);
+    assert_eq!(rig.start_scheduled_jobs().len(), 2);
     let outcome = rig.apply(Command::RunNow(vec![id(1)]));
     let reason = "the job is running: only a pending job has a delay to skip".into();
     assert_eq!(outcome, Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason))]));
     rig.finish(2, true);
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
 }
 
 #[test]
-fn note_applies_only_to_its_own_attempt() {
+fn next_step_note_applies_only_to_its_own_attempt() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &[""]);
-    rig.start();
+    rig.start_scheduled_jobs();
     let note = |fence| {
         Command::NoteAttempt(AttemptNote::new(id(1), fence, Note::Next(NextStep::RetryAfter(10))))
     };
@@ -142,13 +142,13 @@ fn note_applies_only_to_its_own_attempt() {
     assert_eq!(rig.apply(note(rig.fence(1))), Outcome::ProgressNoted(UpdateOutcome::Applied));
     rig.finish(1, false);
     rig.advance_clock(10);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, false);
     assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
-fn key_until_started_admits_one_running_and_one_waiting_job() {
+fn unique_until_started_allows_one_running_and_one_pending_job() {
     let mut rig = rig(9);
     let job = |number| {
         let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
@@ -157,15 +157,15 @@ fn key_until_started_admits_one_running_and_one_waiting_job() {
     };
     assert_eq!(rig.submit(job(1)), SubmitOutcome::Created);
     assert_ne!(rig.submit(job(2)), SubmitOutcome::Created);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     assert_eq!(rig.submit(job(3)), SubmitOutcome::Created);
     assert_ne!(rig.submit(job(4)), SubmitOutcome::Created);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(rig.reason(3, "unique_key_in_use").contains(&id(1).to_string()));
     rig.finish(1, false);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, true);
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
 }
 
 #[test]
@@ -176,18 +176,18 @@ fn manual_retry_is_rejected_while_another_job_uses_the_key() {
         member_with(number, "a", Options { unique, unique_until, ..Options::default() })
     };
     rig.submit(job(1));
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, false);
     rig.submit(job(2));
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.fail(2, NextStep::RetryAfter(10));
     let retry = || Command::RetryJob(vec![id(1)]);
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
     rig.advance_clock(10);
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.finish(2, true);
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
         rig.submit(member_with(number, "", Options { after, ..Options::default() }));
     }
     rig.cancel(2);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, false);
     for (number, other, ended) in [(3, 1, "failed"), (4, 2, "was cancelled")] {
         let ending = rig.machine.job(id(number)).unwrap().ending.as_ref().unwrap();

@@ -7,7 +7,7 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::tests::builders::{command, command_with, id, pair, queue, update, worker};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{Incarnation, Level, Millis, QueueName, UniqueKey};
 
 /// The default `kill_after`, and one lease.
@@ -28,7 +28,7 @@ fn rig(jobs: impl IntoIterator<Item = NewJob>) -> Rig {
 }
 
 /// A closed batch: the callback 1, and the members 2 and 3.
-fn batch(policy: AfterFailed) -> Rig {
+fn rig_with_closed_batch(policy: AfterFailed) -> Rig {
     let member =
         |number| command_with(number, Options { batch: Some(id(1)), ..Options::default() });
     let callback =
@@ -46,7 +46,7 @@ fn retry(rig: &mut Rig, number: u64) {
 fn assert_blocked(rig: &mut Rig, number: u64) -> String {
     assert_eq!(rig.assign(vec![pair(number, "w", 1)]), 0, "job {number} starts");
     assert_eq!(rig.status(number), Status::Pending);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     let why = rig.machine.why(id(number)).unwrap();
     why.reasons.iter().map(|reason| why.sentence(reason)).collect()
 }
@@ -205,7 +205,7 @@ fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
 }
 
 #[test]
-fn ignoring_prerequisites_releases_only_a_job_that_was_retried() {
+fn retry_ignoring_prerequisites_unblocks_only_a_retried_job_once() {
     let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Fail))]);
     let ignore = || Command::RetryJobIgnoringAfter(vec![id(2)]);
     assert_eq!(rig.apply(ignore()), Outcome::Retried(vec![RetryOutcome::Refused(Status::Pending)]));
@@ -244,7 +244,7 @@ fn retried_job_keeps_its_start_time_and_counts_its_ttl_from_there() {
 
 #[test]
 fn retried_callback_waits_for_its_members_one_by_one() {
-    let mut rig = batch(AfterFailed::Fail);
+    let mut rig = rig_with_closed_batch(AfterFailed::Fail);
     rig.run(2, false);
     rig.run(3, false);
     retry(&mut rig, 1);
@@ -259,7 +259,7 @@ fn retried_callback_waits_for_its_members_one_by_one() {
 
 #[test]
 fn retried_callback_fails_when_a_member_fails_again_or_is_purged() {
-    let mut rig = batch(AfterFailed::Fail);
+    let mut rig = rig_with_closed_batch(AfterFailed::Fail);
     rig.run(2, false);
     rig.run(3, true);
     retry(&mut rig, 1);
@@ -275,7 +275,7 @@ fn retried_callback_fails_when_a_member_fails_again_or_is_purged() {
 
 #[test]
 fn ready_callback_waits_again_when_a_member_is_retried() {
-    let mut rig = batch(AfterFailed::Run);
+    let mut rig = rig_with_closed_batch(AfterFailed::Run);
     rig.run(2, false);
     rig.run(3, true);
     retry(&mut rig, 2);
@@ -321,7 +321,7 @@ fn cancelled_attempt_keeps_its_slot_and_key_and_blocks_dependents_until_stopped(
 #[test]
 fn cancelled_attempt_blocks_its_retry_and_its_callback() {
     for is_retried in [false, true] {
-        let mut rig = batch(AfterFailed::Run);
+        let mut rig = rig_with_closed_batch(AfterFailed::Run);
         rig.run(3, true);
         let fence = rig.assign_one(2, "w", 1);
         rig.cancel(2);
@@ -436,7 +436,7 @@ fn deduplication_is_rejected_if_it_would_drop_a_prerequisite_or_batch() {
 }
 
 #[test]
-fn why_reports_a_draining_worker_until_it_resumes() {
+fn explain_reports_a_draining_worker_until_it_resumes() {
     let mut rig = rig([command(1)]);
     for (is_draining, reason) in [(true, "workers_stopping"), (false, "next")] {
         rig.apply(Command::MarkDraining(vec![(worker("w"), Incarnation(1), is_draining)]));
@@ -445,7 +445,7 @@ fn why_reports_a_draining_worker_until_it_resumes() {
 }
 
 #[test]
-fn retention_rule_for_an_empty_queue_takes_one_entry() {
+fn retention_rule_on_an_empty_queue_schedules_no_further_work() {
     let mut rig = rig([]);
     rig.apply(Command::SubmitJob((1..=600).map(command).collect()));
     rig.apply(Command::CancelJob((1..=600).map(id).collect()));

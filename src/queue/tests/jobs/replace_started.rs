@@ -20,17 +20,17 @@ fn rig_with_running_job(level: Level) -> Rig {
     let mut rig = rig(9);
     rig.raise_level(level);
     rig.submit(replacing_job(1));
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig
 }
 
 #[test]
-fn job_that_waits_for_a_retry_is_replaced_from_level_8() {
+fn replacing_a_retrying_job_requires_feature_level_8() {
     for (level, next) in [(Level::GROUPS, vec![]), (Level::RESILIENCE, vec![2])] {
         let mut rig = rig_with_running_job(level);
         rig.finish(1, false);
         assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created);
-        assert_eq!(rig.start(), next);
+        assert_eq!(rig.start_scheduled_jobs(), next);
     }
 }
 
@@ -38,11 +38,11 @@ fn job_that_waits_for_a_retry_is_replaced_from_level_8() {
 fn waiting_successor_is_replaced_too() {
     let mut rig = rig_with_running_job(Level::RESILIENCE);
     assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created);
-    assert_eq!(rig.start(), NONE, "a running job is not replaced");
+    assert_eq!(rig.start_scheduled_jobs(), NONE, "a running job is not replaced");
     rig.finish(1, false);
     rig.submit(replacing_job(3));
     assert_eq!([1, 2].map(|it| rig.machine.status_of(id(it))), [Some(Status::Cancelled); 2]);
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn member_options() -> Options {
 }
 
 #[test]
-fn metadata_is_in_the_digest_but_not_in_the_identity() {
+fn metadata_affects_the_state_digest_but_not_submit_idempotency() {
     let (mut one, mut other) = (rig(Limits::default()), rig(Limits::default()));
     submit(&mut one, 1, meta_options("a"));
     submit(&mut other, 1, meta_options("b"));
@@ -104,7 +104,7 @@ fn metadata_is_in_the_digest_but_not_in_the_identity() {
 }
 
 #[test]
-fn prerequisite_order_is_ignored_below_its_level() {
+fn prerequisite_order_is_ignored_at_older_feature_levels() {
     let (mut old, mut sorted) = (Rig::new(), Rig::new());
     for (rig, order) in [(&mut old, [2, 1]), (&mut sorted, [1, 2])] {
         rig.submit_commands([1, 2]);

@@ -6,7 +6,7 @@ use crate::jobs::job::{Serves, Status};
 use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
 use crate::queue::job::{ENDING_BYTES, weight};
 use crate::queue::tests::builders::{command, id, payload, queue, registration, update};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::{Fence, Millis};
 
@@ -15,7 +15,7 @@ fn limits() -> Limits {
 }
 
 /// Submits a payload and cancels it, so that it is finished.
-fn finish(rig: &mut Rig, number: u64, bytes: &'static [u8]) {
+fn submit_and_cancel(rig: &mut Rig, number: u64, bytes: &'static [u8]) {
     assert_eq!(rig.submit(payload(number, "q", bytes)), SubmitOutcome::Created);
     assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
 }
@@ -42,10 +42,10 @@ fn byte_limit_evicts_finished_jobs() {
         Limits { finished_bytes_max: 2 * (weight(&payload(1, "q", b"1234")) + actual), ..limits() };
     let mut rig = Rig::with_limits(limits);
     for number in 1..=3 {
-        finish(&mut rig, number, b"1234");
+        submit_and_cancel(&mut rig, number, b"1234");
     }
     assert_eq!(retained_jobs(&rig, 1..=3), [2, 3]);
-    finish(&mut rig, 4, b"12345");
+    submit_and_cancel(&mut rig, 4, b"12345");
     assert_eq!(retained_jobs(&rig, 1..=4), [4]);
 }
 
@@ -54,7 +54,7 @@ fn finished_jobs_use_at_most_half_of_the_memory_limit() {
     let limits = Limits { resident_bytes_max: 4_000, id_kept_ms: 0, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
     for number in 1..=40 {
-        finish(&mut rig, number, b"1234");
+        submit_and_cancel(&mut rig, number, b"1234");
         assert!(rig.machine.counts().finished_bytes <= 2_000);
     }
     assert!(rig.machine.counts().cancelled > 1);
@@ -63,7 +63,7 @@ fn finished_jobs_use_at_most_half_of_the_memory_limit() {
 #[test]
 fn age_limit_evicts_finished_jobs_at_the_next_entry() {
     let mut rig = Rig::with_limits(limits());
-    finish(&mut rig, 1, b"");
+    submit_and_cancel(&mut rig, 1, b"");
     rig.now += 10_000;
     rig.submit_commands([2]);
     assert_eq!(retained_jobs(&rig, 1..=2), [1, 2], "at the limit it is kept");
@@ -75,7 +75,7 @@ fn age_limit_evicts_finished_jobs_at_the_next_entry() {
 #[test]
 fn evicted_id_is_remembered_until_it_expires() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
-    finish(&mut rig, 1, b"a");
+    submit_and_cancel(&mut rig, 1, b"a");
     assert!(rig.machine.job(id(1)).is_none() && rig.machine.is_known(id(1)));
     assert_eq!(rig.submit(payload(1, "q", b"a")), SubmitOutcome::Known);
     assert_eq!(rig.submit(payload(1, "q", b"b")), SubmitOutcome::AlreadyExists);
@@ -94,7 +94,7 @@ fn evicted_id_is_remembered_until_it_expires() {
 fn evicted_ids_count_towards_memory_until_they_expire() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
     assert_eq!(rig.machine.counts().resident_bytes, 0);
-    finish(&mut rig, 1, b"a");
+    submit_and_cancel(&mut rig, 1, b"a");
     assert!(rig.machine.counts().resident_bytes > 0);
     rig.now += 5_000;
     rig.apply(Command::WorkerLost(vec![]));
@@ -128,7 +128,7 @@ fn eviction_keeps_up_with_large_entries() {
     assert!(rig.machine.counts().forgotten <= 1_000);
 }
 
-fn retain(rig: &mut Rig, name: &str, rule: Option<Retain>) {
+fn set_retention_rule(rig: &mut Rig, name: &str, rule: Option<Retain>) {
     rig.apply(Command::ChangeQueue(queue(name), QueueChange::Retain(rule)));
 }
 
@@ -146,21 +146,21 @@ fn queue_count_rule_affects_only_its_queue() {
         );
         assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
     }
-    retain(&mut rig, "a", by_count(1));
+    set_retention_rule(&mut rig, "a", by_count(1));
     rig.apply_due_work();
     assert_eq!(retained_jobs(&rig, 1..=6), [1, 2, 3, 4, 5, 6], "somebody may wait for their ends");
     rig.now = rig.machine.next_wake_ms().unwrap().0;
     rig.apply_due_work();
     assert_eq!(retained_jobs(&rig, 1..=6), [1, 3, 5, 6]);
     for number in [8, 10] {
-        finish(&mut rig, number, b"");
+        submit_and_cancel(&mut rig, number, b"");
         assert_eq!(rig.submit(payload(number + 100, "a", b"")), SubmitOutcome::Created);
         assert_eq!(rig.cancel(number + 100), CancelOutcome::Cancelled);
     }
     rig.now += RULE_KEEPS_MS + 1;
     rig.apply_due_work();
     assert_eq!(retained_jobs(&rig, 1..=200), [1, 3, 5, 8, 10, 110]);
-    retain(&mut rig, "a", None);
+    set_retention_rule(&mut rig, "a", None);
     assert!(rig.machine.rules(&queue("a")).is_none());
 }
 
@@ -168,10 +168,10 @@ fn queue_count_rule_affects_only_its_queue() {
 fn age_rule_schedules_a_wakeup_on_an_idle_machine() {
     let mut rig = Rig::new();
     let rule = Retain { age_ms: Some(5_000), ..Retain::default() };
-    retain(&mut rig, "q", Some(rule));
-    finish(&mut rig, 1, b"");
+    set_retention_rule(&mut rig, "q", Some(rule));
+    submit_and_cancel(&mut rig, 1, b"");
     rig.now += 2_000;
-    finish(&mut rig, 2, b"");
+    submit_and_cancel(&mut rig, 2, b"");
     let due = rig.machine.next_wake_ms().unwrap();
     assert_eq!(due, Millis(1_000 + 5_001), "a tick will come then");
     rig.now = due.0 - 1;
@@ -187,9 +187,9 @@ fn age_rule_schedules_a_wakeup_on_an_idle_machine() {
 #[test]
 fn stricter_cluster_limit_overrides_a_queue_rule() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
-    retain(&mut rig, "q", by_count(100));
+    set_retention_rule(&mut rig, "q", by_count(100));
     for number in 1..=5 {
-        finish(&mut rig, number, b"");
+        submit_and_cancel(&mut rig, number, b"");
     }
     assert_eq!(retained_jobs(&rig, 1..=5), [4, 5]);
 }
@@ -206,11 +206,11 @@ fn retention_rule_is_applied_in_bounded_steps() {
         rig.now = now;
     }
     rig.now += RULE_KEEPS_MS;
-    retain(&mut rig, "default", by_count(3));
+    set_retention_rule(&mut rig, "default", by_count(3));
     let left = rig.machine.counts().cancelled;
     assert!(left > 1_900, "bounded work in one entry: {left} left");
     // A restored machine must continue identically.
-    let mut other = Rig { machine: restored(&rig.machine), ..Rig::new() };
+    let mut other = Rig { machine: snapshot_round_trip(&rig.machine), ..Rig::new() };
     other.now = rig.now;
     assert!(rig.apply_due_work() > 20);
     other.apply_due_work();
@@ -228,7 +228,7 @@ struct FinishedJob {
 }
 
 /// Keeps the finished jobs that the rules retain at `now`, in finish order.
-fn apply_model(past: &mut Vec<FinishedJob>, rules: &[Option<Retain>; 2], now: u64) {
+fn apply_expected_retention(past: &mut Vec<FinishedJob>, rules: &[Option<Retain>; 2], now: u64) {
     for (queue, rule) in rules.iter().enumerate() {
         let Some(rule) = rule else { continue };
         for (is_dead, count, age_ms) in
@@ -273,7 +273,7 @@ fn retention_matches_a_naive_model() {
                         dead_age_ms: draw(&mut rng, 20_000),
                     };
                     rules[at] = rule.fault().is_none().then_some(rule);
-                    retain(&mut rig, ["a", "b"][at], rules[at]);
+                    set_retention_rule(&mut rig, ["a", "b"][at], rules[at]);
                 }
                 1 => rig.restore(),
                 2 if !past.is_empty() => {
@@ -294,7 +294,7 @@ fn retention_matches_a_naive_model() {
                 }
             }
             rig.apply_due_work();
-            apply_model(&mut past, &rules, rig.now);
+            apply_expected_retention(&mut past, &rules, rig.now);
             let expected: Vec<u64> = past.iter().map(|it| it.number).collect();
             assert_eq!(retained_jobs(&rig, 1..=120), expected, "seed {seed}, step {number}");
         }

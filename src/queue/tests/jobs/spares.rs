@@ -64,7 +64,7 @@ fn run_array(rig: &mut Rig, array: u64, size: u32, result_bytes: usize) {
     assert_eq!(rig.status(array), Status::Completed);
 }
 
-fn stored(rig: &Rig, array: u64) -> usize {
+fn stored_element_count(rig: &Rig, array: u64) -> usize {
     (0..200).filter(|at| rig.machine.job(element_id(id(array), *at)).is_some()).count()
 }
 
@@ -95,33 +95,37 @@ fn elements_are_kept_as_long_as_their_array_under_every_limit() {
             rig.advance_clock(2 * RULE_KEEPS_MS);
             rig.apply_due_work();
             assert_eq!(rig.status(ARRAY), Status::Completed);
-            assert_eq!(stored(rig, ARRAY) == 5, level == Level::ARRAY_RESULTS, "{change:?}");
+            assert_eq!(
+                stored_element_count(rig, ARRAY) == 5,
+                level == Level::ARRAY_RESULTS,
+                "{change:?}"
+            );
 
             rig.submit_commands([2]);
             complete(rig, id(2), 2_000);
             rig.advance_clock(2 * age_ms);
             rig.apply_due_work();
             assert!(rig.machine.job(id(ARRAY)).is_none(), "{change:?}");
-            assert_eq!(stored(rig, ARRAY), 0, "{change:?}");
+            assert_eq!(stored_element_count(rig, ARRAY), 0, "{change:?}");
         }
     }
 }
 
 #[test]
-fn purging_an_array_purges_its_spares_over_several_entries() {
+fn array_purge_removes_retained_elements_over_several_entries() {
     let limits = Limits { finished_count_max: 1, ..Limits::default() };
     let rig = &mut rig(Level::ARRAY_RESULTS, limits).unchecked();
     run_array(rig, ARRAY, 200, 0);
     rig.apply(Command::PurgeJob(vec![id(ARRAY)]));
-    assert!((100..200).contains(&stored(rig, ARRAY)));
+    assert!((100..200).contains(&stored_element_count(rig, ARRAY)));
     rig.machine.assert_consistent();
     rig.restore();
     rig.apply_due_work();
-    assert_eq!(stored(rig, ARRAY), 0);
+    assert_eq!(stored_element_count(rig, ARRAY), 0);
 }
 
 #[test]
-fn spares_yield_to_the_inputs_of_unfinished_and_failed_jobs() {
+fn retained_elements_are_evicted_before_inputs_of_other_jobs() {
     for is_failed in [false, true] {
         let rig = &mut rig(Level::ARRAY_RESULTS, small_limits(100));
         rig.submit_commands(10..14);
@@ -134,12 +138,12 @@ fn spares_yield_to_the_inputs_of_unfinished_and_failed_jobs() {
         rig.apply(Command::SetLimits(small_limits(1)));
         rig.apply_due_work();
         assert!((10..14).all(|number| rig.machine.job(id(number)).is_some()));
-        assert_eq!(stored(rig, ARRAY), 2);
+        assert_eq!(stored_element_count(rig, ARRAY), 2);
     }
 }
 
 #[test]
-fn a_new_input_evicts_a_spare() {
+fn retaining_a_new_input_evicts_a_retained_array_element() {
     for is_failed in [false, true] {
         let rig = &mut rig(Level::ARRAY_RESULTS, small_limits(1));
         run_array(rig, ARRAY, 6, RESULT_BYTES);
@@ -150,35 +154,35 @@ fn a_new_input_evicts_a_spare() {
         if is_failed {
             rig.run(READER, false);
         }
-        assert_eq!(stored(rig, ARRAY), 6);
+        assert_eq!(stored_element_count(rig, ARRAY), 6);
         // The first try makes room, and the second one retains the input.
         rig.apply(Command::DropJob((10..14).flat_map(|number| [id(number); 2]).collect()));
         assert!((10..14).all(|number| rig.machine.job(id(number)).is_some()));
-        assert_eq!(stored(rig, ARRAY), 2);
+        assert_eq!(stored_element_count(rig, ARRAY), 2);
     }
 }
 
 #[test]
-fn the_newest_spares_stay_when_the_budget_is_full() {
+fn oldest_retained_elements_are_evicted_when_the_budget_is_full() {
     let rig = &mut rig(Level::ARRAY_RESULTS, small_limits(100));
     run_array(rig, ARRAY, 6, RESULT_BYTES);
     rig.apply(Command::SetLimits(small_limits(1)));
-    assert_eq!(stored(rig, ARRAY), 6);
+    assert_eq!(stored_element_count(rig, ARRAY), 6);
     rig.apply(Command::SetLimits(small_limits(100)));
     run_array(rig, 2, 4, RESULT_BYTES);
-    assert_eq!((stored(rig, ARRAY), stored(rig, 2)), (6, 4));
+    assert_eq!((stored_element_count(rig, ARRAY), stored_element_count(rig, 2)), (6, 4));
     submit_array(rig, 3, 9);
     complete_elements(rig, 3, 0..9, RESULT_BYTES);
-    assert_eq!((stored(rig, ARRAY), stored(rig, 3)), (0, 9));
+    assert_eq!((stored_element_count(rig, ARRAY), stored_element_count(rig, 3)), (0, 9));
 }
 
 #[test]
-fn spares_take_no_room_from_submits() {
+fn retained_elements_do_not_reduce_submit_capacity() {
     let accepted = LEVELS.map(|level| {
         let rig = &mut rig(level, small_limits(1)).unchecked();
         run_array(rig, ARRAY, 40, 1_500);
         rig.advance_clock(Limits::default().id_kept_ms + 1);
-        assert_eq!(stored(rig, ARRAY), if level == Level::ELEMENTS { 0 } else { 40 });
+        assert_eq!(stored_element_count(rig, ARRAY), if level == Level::ELEMENTS { 0 } else { 40 });
         let is_accepted = |number: &u64| {
             let outcome = rig.submit(command(*number));
             assert!(rig.machine.memory_bytes() <= 400_000);
@@ -186,30 +190,30 @@ fn spares_take_no_room_from_submits() {
         };
         let accepted = (100..).take_while(is_accepted).count();
         rig.machine.assert_consistent();
-        assert_eq!(stored(rig, ARRAY), 0);
+        assert_eq!(stored_element_count(rig, ARRAY), 0);
         accepted
     });
     assert_eq!(accepted[0], accepted[1]);
 }
 
 #[test]
-fn a_later_reader_keeps_the_spares_of_its_array() {
+fn new_dependent_protects_retained_array_elements_from_eviction() {
     let rig = &mut small_rig(Level::ARRAY_RESULTS);
     run_array(rig, ARRAY, 5, RESULT_BYTES);
     submit_reader(rig, [ARRAY]);
     let spares = rig.machine.oldest_spares(usize::MAX);
     assert_eq!(spares.len(), 4);
     rig.apply(Command::DropJob(spares));
-    assert_eq!((stored(rig, ARRAY), rig.machine.oldest_spares(1)), (5, vec![]));
+    assert_eq!((stored_element_count(rig, ARRAY), rig.machine.oldest_spares(1)), (5, vec![]));
 }
 
 #[test]
-fn a_lower_budget_or_a_shortage_purges_spares() {
+fn lower_budget_or_memory_shortage_evicts_retained_elements() {
     let rig = &mut rig(Level::ARRAY_RESULTS, small_limits(1));
     run_array(rig, ARRAY, 6, RESULT_BYTES);
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 200_000, ..small_limits(1) }));
-    assert_eq!(stored(rig, ARRAY), 3);
+    assert_eq!(stored_element_count(rig, ARRAY), 3);
     rig.apply(Command::DropJob(rig.machine.oldest_spares(2)));
-    assert_eq!(stored(rig, ARRAY), 1);
+    assert_eq!(stored_element_count(rig, ARRAY), 1);
     assert!(rig.machine.job(element_id(id(ARRAY), 5)).is_some());
 }

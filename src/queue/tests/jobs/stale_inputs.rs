@@ -36,15 +36,15 @@ fn rig_with_running_reader(level: Level, is_batch: bool, retries: u32) -> Rig {
 }
 
 /// Returns a rig of each kind in which the reader has saved a step.
-fn with_step(level: Level, retries: u32) -> [Rig; 2] {
+fn rigs_with_saved_step(level: Level, retries: u32) -> [Rig; 2] {
     [false, true].map(|is_batch| {
         let mut rig = rig_with_running_reader(level, is_batch, retries);
-        save(&mut rig);
+        save_reader_step(&mut rig);
         rig
     })
 }
 
-fn save(rig: &mut Rig) {
+fn save_reader_step(rig: &mut Rig) {
     let write = CheckpointWrite::new(rig.attempt(READER), Operation::SaveStep, "merge");
     rig.apply(Command::WriteCheckpoints(vec![write]));
 }
@@ -54,7 +54,7 @@ fn repair_input(rig: &mut Rig) {
     rig.run(INPUT, true);
 }
 
-fn is_marked(rig: &Rig) -> bool {
+fn reader_has_stale_inputs(rig: &Rig) -> bool {
     rig.machine.job_record(id(READER)).unwrap().stale_inputs
 }
 
@@ -62,29 +62,29 @@ fn assert_only_a_restart_helps(rig: &mut Rig) {
     assert_eq!(rig.retry(READER), RetryOutcome::Refused(Status::Failed));
     let ignoring = rig.apply(Command::RetryJobIgnoringAfter(vec![id(READER)]));
     assert_eq!(ignoring, Outcome::Retried(vec![RetryOutcome::Refused(Status::Failed)]));
-    assert!(is_marked(rig));
+    assert!(reader_has_stale_inputs(rig));
     rig.apply(Command::RestartJob(vec![id(READER)], false));
     rig.assign_one(READER, "w", 1);
-    save(rig);
+    save_reader_step(rig);
     rig.finish(READER, true);
-    assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, false));
+    assert_eq!((rig.status(READER), reader_has_stale_inputs(rig)), (Status::Completed, false));
 }
 
 #[test]
 fn steps_resume_while_the_inputs_are_unchanged() {
-    for rig in &mut with_step(Level::PLACEMENT, 0) {
+    for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 0) {
         rig.finish(READER, false);
         rig.apply(Command::PurgeJob(vec![id(INPUT)]));
         assert_eq!(rig.retry(READER), RetryOutcome::Retried);
         rig.run(READER, true);
-        assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, false));
+        assert_eq!((rig.status(READER), reader_has_stale_inputs(rig)), (Status::Completed, false));
     }
 }
 
 #[test]
 fn retry_with_stale_steps_is_rejected_even_if_the_input_was_purged() {
     for is_purged in [false, true] {
-        for rig in &mut with_step(Level::PLACEMENT, 0) {
+        for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 0) {
             rig.finish(READER, false);
             repair_input(rig);
             if is_purged {
@@ -99,7 +99,7 @@ fn retry_with_stale_steps_is_rejected_even_if_the_input_was_purged() {
 fn retry_together_with_its_input_is_rejected() {
     let ids = || vec![id(READER), id(INPUT)];
     for is_bulk in [false, true] {
-        for rig in &mut with_step(Level::PLACEMENT, 0) {
+        for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 0) {
             rig.finish(READER, false);
             if is_bulk {
                 let (operation, action) = (OperationId(id(9)), Action::Retry);
@@ -118,7 +118,7 @@ fn retry_together_with_its_input_is_rejected() {
 
 #[test]
 fn pending_job_with_stale_steps_fails_instead_of_starting() {
-    for rig in &mut with_step(Level::PLACEMENT, 1) {
+    for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
         rig.finish(READER, false);
         repair_input(rig);
         assert!(!rig.try_assign(READER));
@@ -128,11 +128,11 @@ fn pending_job_with_stale_steps_fails_instead_of_starting() {
 }
 
 #[test]
-fn why_says_that_a_pending_job_will_fail() {
+fn explain_warns_that_stale_inputs_will_fail_a_pending_job() {
     let is_stale = |reason: &JobReason| matches!(reason, JobReason::StaleInputs { .. });
     let until_ms = Some(Millis(u64::MAX));
     let backoff = JobReason::Retry { attempt: 2, until_ms, exit_code: None, error: String::new() };
-    for rig in &mut with_step(Level::PLACEMENT, 1) {
+    for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
         rig.finish(READER, false);
         let why = rig.machine.explain(id(READER)).unwrap();
         assert!(!why.reasons.iter().any(is_stale), "{why:?}");
@@ -149,7 +149,7 @@ fn why_says_that_a_pending_job_will_fail() {
 
 #[test]
 fn running_job_with_stale_steps_fails_instead_of_completing() {
-    for rig in &mut with_step(Level::PLACEMENT, 1) {
+    for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
         repair_input(rig);
         rig.finish(READER, true);
         assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
@@ -164,7 +164,7 @@ fn stale_inputs_mark_a_first_attempt_without_steps_and_fail_a_later_one() {
         let second = &mut rig.clone();
         repair_input(rig);
         rig.finish(READER, true);
-        assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, true));
+        assert_eq!((rig.status(READER), reader_has_stale_inputs(rig)), (Status::Completed, true));
         assert_eq!(
             rig.machine.workflow(id(INPUT)).unwrap().summary(&rig.machine).stale_inputs,
             [id(READER)]
@@ -177,13 +177,16 @@ fn stale_inputs_mark_a_first_attempt_without_steps_and_fail_a_later_one() {
         assert_eq!(second.status(READER), Status::Failed);
         assert_eq!(second.retry(READER), RetryOutcome::Retried);
         second.run(READER, true);
-        assert_eq!((second.status(READER), is_marked(second)), (Status::Completed, false));
+        assert_eq!(
+            (second.status(READER), reader_has_stale_inputs(second)),
+            (Status::Completed, false)
+        );
     }
 }
 
 #[test]
-fn stale_input_check_starts_at_its_level_and_covers_older_steps() {
-    for rig in &mut with_step(Level::RESILIENCE, 0) {
+fn stale_input_check_needs_level_9_and_covers_steps_saved_earlier() {
+    for rig in &mut rigs_with_saved_step(Level::RESILIENCE, 0) {
         rig.finish(READER, false);
         let upgraded = &mut rig.clone();
         repair_input(rig);
@@ -221,7 +224,7 @@ proptest! {
                     }
                 }
                 3 | 4 if is_running && is_reader => {
-                    save(rig);
+                    save_reader_step(rig);
                     saved = saved.or(Some(found));
                 }
                 5 | 6 if is_running => rig.finish(number, false),

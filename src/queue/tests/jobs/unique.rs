@@ -6,7 +6,7 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::queue::snapshot::restore::Restore;
 use crate::queue::tests::builders::{command, command_with, id, payload, queue, update};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{Level, QueueName, UniqueKey};
 
 pub(crate) fn unique(number: u64, key: &str) -> NewJob {
@@ -60,7 +60,7 @@ fn timed_key_is_held_for_exactly_its_duration() {
     rig.cancel(1);
     rig.now += 499;
     assert_eq!(rig.submit(unique(2, "k")), SubmitOutcome::Taken(id(1)));
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
     rig.now += 1;
     assert_eq!(rig.submit(unique_for(2, "k", 10)), SubmitOutcome::Created);
     rig.now += 10;
@@ -68,7 +68,7 @@ fn timed_key_is_held_for_exactly_its_duration() {
     assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)));
     rig.cancel(2);
     assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)), "2 had it no more");
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn retry_must_reacquire_the_key() {
     rig.cancel(2);
     assert_eq!(rig.retry(1), RetryOutcome::Retried);
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Taken(id(1)));
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn retry_reacquires_a_timed_key() {
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Taken(id(1)));
     rig.now += 100;
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Created);
-    assert_eq!(restored(&rig.machine), rig.machine);
+    assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn pending_job_can_be_replaced_but_a_running_one_cannot() {
     assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Known, "a late repeat undoes nothing");
     assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)));
     assert_eq!(rig.pending_jobs(), [id(3)]);
-    assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
+    assert_eq!(snapshot_round_trip(&rig.machine).digest(), rig.machine.digest());
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn timed_key_holder_can_be_replaced_if_failed_but_not_if_completed() {
         let fence = rig.assign_one(1, "w", 1);
         rig.report(update(1, fence, completed));
         assert_eq!(rig.submit(replacing_job(2)), outcome);
-        assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
+        assert_eq!(snapshot_round_trip(&rig.machine).digest(), rig.machine.digest());
     }
 }
 

@@ -214,7 +214,7 @@ fn running_job_explains_its_worker_choice() {
 }
 
 #[test]
-fn finished_job_shows_its_outcome() {
+fn explain_shows_the_outcome_of_a_finished_job() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1, 2]);

@@ -32,7 +32,7 @@ fn higher_priorities_are_counted_across_the_queue() {
         // No worker serves this job, so it delays nothing.
         rig.submit(member_with(6, "gpu", Options { tags: Tags::new(Tag::new("gpu")), ..urgent() }));
         submit_to_groups(&mut rig, 11, &["small", ""]);
-        assert_eq!(rig.start(), [1]);
+        assert_eq!(rig.start_scheduled_jobs(), [1]);
         assert_eq!(
             [11, 12].map(|number| higher_priority_count(&rig, number)),
             [Some(4); 2],
@@ -49,7 +49,7 @@ fn run_now_hint_never_names_a_scheduled_job() {
     submit_to_groups(&mut rig, 1, &["a"]);
     rig.submit(member_with(2, "a", Options { delay_ms: Some(1 << 27), ..Options::default() }));
     submit_to_groups(&mut rig, 3, &["a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     for named in [3, 1] {
         assert!(rig.reason(2, "group_held").ends_with(&format!("run-now {}", id(named))));
@@ -75,7 +75,7 @@ fn deadlock_is_named_without_revealing_other_queues() {
         }
         assert!(!(1..=4).any(|number| is_deadlocked(&rig, number)));
         set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
-        assert_eq!(rig.start(), NONE);
+        assert_eq!(rig.start_scheduled_jobs(), NONE);
         assert!((1..=4).all(|number| is_deadlocked(&rig, number)));
         for (number, start) in [(2, "It is in a"), (3, "It is in a"), (4, "It is waiting behind")] {
             let text = rig.reason(number, "deadlock");

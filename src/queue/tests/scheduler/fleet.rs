@@ -6,7 +6,7 @@ use crate::jobs::job::{NewJob, Serves};
 use crate::jobs::lease::{ProcessClaim, ProcessId};
 use crate::jobs::options::Options;
 use crate::jobs::resources::{Resource, Selection};
-use crate::queue::scheduler::{Memory, Proposed, schedule_with};
+use crate::queue::scheduler::{Memory, Proposed, schedule_with_memory};
 use crate::queue::tests::builders::{command_with, number, queue, registration, tags};
 use crate::queue::tests::rig::Rig;
 use crate::types::{GroupName, Level};
@@ -15,7 +15,8 @@ pub(super) type Amounts<'a> = &'a [(&'a str, u64)];
 
 /// Returns the options of a sized job. Memory is in MiB.
 pub(super) fn sized_options(slots: u32, needs: Amounts<'_>) -> Options {
-    let need = needs.iter().map(|&(name, it)| (name.to_owned(), amount(name, it))).collect();
+    let need =
+        needs.iter().map(|&(name, it)| (name.to_owned(), amount_in_base_units(name, it))).collect();
     let setup = Setup { slots: Some(slots).filter(|it| *it > 1), need, ..Setup::default() };
     Options { setup: setup.shared(), ..Options::default() }
 }
@@ -24,7 +25,7 @@ pub(super) fn in_group(name: &str, options: Options) -> Options {
     Options { group: GroupName::new(name).ok(), ..options }
 }
 
-fn amount(name: &str, amount: u64) -> u64 {
+fn amount_in_base_units(name: &str, amount: u64) -> u64 {
     if name == "mem" { amount << 20 } else { amount }
 }
 
@@ -65,7 +66,9 @@ impl Fleet {
     pub(super) fn register(&mut self, name: &str, host: &Host<'_>) {
         let incarnation = self.rig.machine.applied_index().0;
         let new = registration(name, incarnation, host.slots, Serves::Commands);
-        let offer = |&(name, it): &(&str, u64)| (name.into(), Resource::Amount(amount(name, it)));
+        let offer = |&(name, it): &(&str, u64)| {
+            (name.into(), Resource::Amount(amount_in_base_units(name, it)))
+        };
         let queues = host.queues.iter().map(|name| queue(name)).collect();
         let claim = ProcessClaim {
             id: self.process,
@@ -98,7 +101,7 @@ impl Fleet {
 
     pub(super) fn schedule(&mut self) -> Vec<Pair> {
         let (machine, memory) = (&self.rig.machine, &mut self.memory);
-        schedule_with(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
+        schedule_with_memory(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
     }
 
     /// Applies the scheduler's choice, none of which may be rejected. Returns the jobs that start.

@@ -15,7 +15,7 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{id, queue};
 use crate::queue::tests::properties::{Op, check_reasons, op, run};
-use crate::queue::tests::rig::{records, restored};
+use crate::queue::tests::rig::{records, snapshot_round_trip};
 use crate::queue::tests::scheduler::groups::{member, rig};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::{GroupName, JobId, Level, QueueName};
@@ -143,7 +143,7 @@ proptest! {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = machine();
         run(&mut machine, before, &mut |_, _, _| {});
-        let mut copy = restored(&machine);
+        let mut copy = snapshot_round_trip(&machine);
         prop_assert!(copy == machine);
         run(&mut machine, after, &mut |_, _, _| {});
         run(&mut copy, after, &mut |_, _, _| {});

@@ -41,8 +41,8 @@ pub(crate) fn set_rule(rig: &mut Rig, change: GroupRuleChange) {
 }
 
 /// Completes up to `count` jobs on a worker that has one slot, and returns their order.
-fn drain(rig: &mut Rig, count: usize) -> Vec<u64> {
-    let next = || rig.start().pop().inspect(|number| rig.finish(*number, true));
+fn run_jobs_one_by_one(rig: &mut Rig, count: usize) -> Vec<u64> {
+    let next = || rig.start_scheduled_jobs().pop().inspect(|number| rig.finish(*number, true));
     std::iter::from_fn(next).take(count).collect()
 }
 
@@ -54,20 +54,20 @@ fn group_count(rig: &Rig) -> u64 {
 fn new_group_is_not_starved_by_a_flood_even_after_a_restore() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["flood"; 9]);
-    assert_eq!(drain(&mut rig, 2), [1, 2]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 2), [1, 2]);
     submit_to_groups(&mut rig, 11, &["small", "small", "", ""]);
     rig.restore();
-    assert_eq!(drain(&mut rig, 7), [11, 13, 3, 12, 14, 4, 5]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 7), [11, 13, 3, 12, 14, 4, 5]);
 }
 
 #[test]
 fn stream_of_new_groups_does_not_starve_an_old_one() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["old"; 3]);
-    let mut order = drain(&mut rig, 1);
+    let mut order = run_jobs_one_by_one(&mut rig, 1);
     for number in 11..15 {
         submit_to_groups(&mut rig, number, &[&format!("new {number}")]);
-        order.extend(drain(&mut rig, 1));
+        order.extend(run_jobs_one_by_one(&mut rig, 1));
     }
     assert_eq!(order, [1, 11, 2, 12, 13]);
 }
@@ -79,7 +79,7 @@ fn priority_overrides_round_robin() {
     for number in [2, 3] {
         rig.submit(member_with(number, "b", Options { priority: 9, ..Options::default() }));
     }
-    assert_eq!(drain(&mut rig, 9), [2, 3, 1]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 9), [2, 3, 1]);
 }
 
 #[test]
@@ -90,12 +90,12 @@ fn queues_take_turns_only_from_level_7() {
         for (number, name) in (1..).zip(["bulk", "bulk", "bulk", "mail"]) {
             rig.submit(member(number, name, ""));
         }
-        assert_eq!(drain(&mut rig, 9), expected);
+        assert_eq!(run_jobs_one_by_one(&mut rig, 9), expected);
     }
 }
 
 #[test]
-fn start_of_the_only_tagged_job_uses_the_turn_of_its_queue() {
+fn starting_a_tagged_job_advances_the_queue_round_robin() {
     let tags = Tags::new([Tag::new("x").unwrap()]);
     for group in ["", "g"] {
         let mut rig = Rig::at_level(Level::GROUPS);
@@ -104,13 +104,13 @@ fn start_of_the_only_tagged_job_uses_the_turn_of_its_queue() {
         rig.submit(member_with(1, group, Options { tags: tags.clone(), ..Options::default() }));
         rig.submit(member(2, "q", ""));
         rig.submit(member(11, "other", ""));
-        assert_eq!(drain(&mut rig, 3), [1, 11, 2]);
+        assert_eq!(run_jobs_one_by_one(&mut rig, 3), [1, 11, 2]);
     }
 }
 
 /// The queue's limit keeps its last job waiting beside an idle worker, so that line keeps its turn.
 #[test]
-fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
+fn job_for_other_workers_gives_its_queue_no_extra_turns() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let payloads = registration("idle", 1, 1, Serves::Payloads(vec![queue("q")]));
@@ -124,13 +124,13 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
         (1..=3).for_each(|number| _ = rig.submit(member_with(number, "", needs("x"))));
         rig.submit(last);
         rig.submit(NewJob { queue: queue("other"), ..member_with(11, "", needs("x")) });
-        assert_eq!(drain(&mut rig, 1), [1]);
-        assert_eq!(rig.start(), [11, 4]);
+        assert_eq!(run_jobs_one_by_one(&mut rig, 1), [1]);
+        assert_eq!(rig.start_scheduled_jobs(), [11, 4]);
     }
 }
 
 #[test]
-fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
+fn job_for_other_workers_gives_ungrouped_jobs_no_extra_turns() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let mut rig = Rig::at_level(Level::GROUPS);
@@ -142,7 +142,7 @@ fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
     (1..=3).for_each(|number| _ = rig.submit(member_with(number, "", needs("x"))));
     rig.submit(member_with(4, "", needs("y")));
     rig.submit(member_with(11, "g", needs("x")));
-    assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 5), [1, 11, 2, 3, 4]);
 }
 
 /// A queue with more than 32 sets of tags does not update the turns of lines with several tags.
@@ -159,7 +159,7 @@ fn queue_with_many_tag_sets_takes_turns() {
             rig.submit(member_with(number, "", needs(&[&format!("unserved{number}")])));
         }
         rig.submit(rival);
-        assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
+        assert_eq!(run_jobs_one_by_one(&mut rig, 5), [1, 11, 2, 3, 4]);
     }
 }
 
@@ -181,11 +181,11 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
         rig.submit(NewJob { queue: queue("other"), ..member_with(number, "", needs("x")) });
         rig.submit(member_with(10 + number, "", needs("y")));
     }
-    let mut started = rig.start();
+    let mut started = rig.start_scheduled_jobs();
     rig.submit(member_with(21, "", needs("x")));
     for _ in 0..2 {
         started.iter().for_each(|number| rig.finish(*number, true));
-        started = rig.start();
+        started = rig.start_scheduled_jobs();
     }
     assert_eq!(started, [13, 21]);
 }
@@ -195,13 +195,13 @@ fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
     submit_to_groups(&mut rig, 1, &["a", "a", "b", "", ""]);
-    assert_eq!(rig.start(), [1, 3, 4, 5]);
+    assert_eq!(rig.start_scheduled_jobs(), [1, 3, 4, 5]);
     assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
     let text = rig.reason(2, "group_at_limit");
     assert!(text.contains("'a'") && text.contains("1 of 1"), "{text}");
     assert!(text.contains(&id(1).to_string()), "{text}");
     set_rule(&mut rig, GroupRuleChange::Limit(None));
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
 }
 
 #[test]
@@ -209,13 +209,13 @@ fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
     submit_to_groups(&mut rig, 1, &["a", "a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     let fence = rig.fence(1);
     rig.cancel(1);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(rig.reason(2, "group_at_limit").contains("cancelled, still stopping"));
     rig.report(update(1, fence, false));
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
 }
 
 #[test]
@@ -229,26 +229,26 @@ fn order_survives_retries_lost_workers_and_manual_retries() {
     ));
     rig.submit(member_with(2, "a", Options { priority: 9, ..Options::default() }));
     submit_to_groups(&mut rig, 3, &["a", "a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, false);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     let text = rig.reason(3, "group_order");
     assert!(text.contains("2 jobs are ahead") && text.contains("which is retried at"), "{text}");
     rig.advance_clock(2_000);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, true);
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.lose_worker("w", 1);
     rig.register_commands("other", 9);
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
 
     // A dead job no longer blocks its group. After a manual retry, it goes first again.
     rig.finish(2, false);
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
     rig.apply(Command::RetryJob(vec![id(2)]));
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.finish(3, true);
-    assert_eq!(drain(&mut rig, 9), [2, 4]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 9), [2, 4]);
     assert_eq!(group_count(&rig), 0);
 }
 
@@ -257,14 +257,14 @@ fn empty_group_keeps_its_rate_state_for_one_period() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 1_000 })));
     submit_to_groups(&mut rig, 1, &["a"]);
-    assert_eq!(drain(&mut rig, 9), [1]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 9), [1]);
     submit_to_groups(&mut rig, 2, &["a", "b"]);
-    assert_eq!(drain(&mut rig, 9), [3]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 9), [3]);
     assert!(rig.reason(2, "group_rate").contains("at most 1 job in 1s"));
     rig.advance_clock(999);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.advance_clock(1);
-    assert_eq!(drain(&mut rig, 9), [2]);
+    assert_eq!(run_jobs_one_by_one(&mut rig, 9), [2]);
     assert_eq!(group_count(&rig), 1);
     rig.advance_clock(1_000);
     assert_eq!(group_count(&rig), 0);
@@ -278,22 +278,22 @@ fn rule_change_applies_immediately_and_unblocks_over_several_entries() {
     assert_eq!(rig.assign((1..=600).map(|number| pair(number, "w", 1)).collect()), 600);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
     assert_eq!(rig.assign((601..=1_200).map(|number| pair(number, "w", 1)).collect()), 0);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(2)));
     rig.restore();
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < 600 && counts.len() < 5 {
-        counts.push(rig.start().len());
+        counts.push(rig.start_scheduled_jobs().len());
     }
     assert!(counts.len() > 1 && counts.iter().sum::<usize>() == 600, "{counts:?}");
 }
 
 #[test]
-fn why_counts_groups_ahead_and_names_waiting_slot_holders() {
+fn explain_counts_groups_ahead_and_names_waiting_slot_holders() {
     let mut rig = rig(9);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
     submit_to_groups(&mut rig, 1, &["a", "b", "c", "d"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     assert!(rig.reason(4, "turn").contains("behind 2 other groups"));
     rig.apply(Command::NoteAttempt(AttemptNote::new(id(1), rig.fence(1), Note::Awaits(id(4)))));
     let text = rig.reason(4, "holders_waiting");
@@ -304,7 +304,7 @@ fn why_counts_groups_ahead_and_names_waiting_slot_holders() {
 fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["b", "a", "b", "c", "b", "c", ""]);
-    rig.start();
+    rig.start_scheduled_jobs();
     let groups = rig.machine.groups(&queue("q"), 2);
     let rows = groups.busiest.iter().map(|it| (it.name.as_str(), it.pending, it.running));
     assert_eq!((groups.count, rows.collect()), (3, vec![("b", 2, 1), ("c", 2, 0)]));
@@ -318,16 +318,16 @@ fn rate_change_delays_only_groups_that_have_just_started_a_job() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
     submit_to_groups(&mut rig, 1, &["a", "a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     submit_to_groups(&mut rig, 3, &["b", "b"]);
     set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
-    assert_eq!(rig.start(), [3]);
+    assert_eq!(rig.start_scheduled_jobs(), [3]);
     rig.advance_clock(1_000);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
 }
 
 #[test]
-fn jobs_of_a_group_share_only_equal_options() {
+fn jobs_of_a_group_with_equal_options_share_one_allocation() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["a", "a"]);
     rig.submit(member_with(3, "a", Options { retries: 2, ..Options::default() }));
@@ -341,23 +341,23 @@ fn job_of_a_full_group_counts_as_waiting() {
     let mut rig = rig(9);
     set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
     submit_to_groups(&mut rig, 1, &["a", "a"]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     assert_eq!(rig.machine.first_waiting(&queue("q")).map(|job| job.id), Some(id(2)));
 }
 
 #[test]
-fn why_names_the_limit_on_tag_combinations() {
+fn explain_names_the_limit_on_tag_combinations() {
     let mut rig = rig(9);
     for number in 1..=32 {
         let tags = Tags::new([Tag::new(format!("t{number}").as_str()).unwrap()]);
         rig.submit(member_with(number, "a", Options { tags, priority: 9, ..Options::default() }));
     }
     submit_to_groups(&mut rig, 33, &["a"]);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(rig.reason(33, "group_tag_limit").contains("33 combinations"));
     assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
     rig.cancel(1);
-    assert_eq!(rig.start(), [33]);
+    assert_eq!(rig.start_scheduled_jobs(), [33]);
 }
 
 #[test]

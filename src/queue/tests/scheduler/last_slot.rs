@@ -29,7 +29,7 @@ fn queue_limit(limit: u32) -> Command {
 }
 
 /// Returns a rig whose only GPU runs job 100, the first of another queue's backlog.
-fn busy_gpu(level: Level, rule: Command) -> Rig {
+fn rig_with_busy_gpu(level: Level, rule: Command) -> Rig {
     let mut rig = rig(4);
     rig.raise_level(level);
     rig.register(Registration { tags: gpu(), ..registration("gpu", 1, 1, Serves::Commands) });
@@ -37,7 +37,7 @@ fn busy_gpu(level: Level, rule: Command) -> Rig {
     for number in 100..110 {
         rig.submit(NewJob { queue: queue("other"), ..gpu_job(number, "", 5) });
     }
-    assert_eq!(rig.start(), [100]);
+    assert_eq!(rig.start_scheduled_jobs(), [100]);
     rig
 }
 
@@ -47,13 +47,13 @@ fn urgent_job_is_not_starved_by_limits_from_level_8() {
         for (rule, priority) in
             [(group_limit(1), 9), (group_limit(2), 9), (group_limit(1), 5), (queue_limit(1), 9)]
         {
-            let mut rig = busy_gpu(level, rule);
+            let mut rig = rig_with_busy_gpu(level, rule);
             rig.submit(gpu_job(1, "a", priority));
             submit_to_groups(&mut rig, 2, &["a"; 12]);
             let mut started = vec![100];
             // The jobs end one at a time, in the order of their starts.
             for oldest in 0..6 {
-                started.extend(rig.start());
+                started.extend(rig.start_scheduled_jobs());
                 rig.finish(started[oldest], true);
             }
             assert_eq!(started.contains(&1), level == Level::RESILIENCE, "{started:?}");
@@ -64,47 +64,47 @@ fn urgent_job_is_not_starved_by_limits_from_level_8() {
 #[test]
 fn only_the_last_slot_is_reserved_until_the_urgent_job_starts() {
     for rule in [group_limit(3), queue_limit(3)] {
-        let mut rig = busy_gpu(Level::RESILIENCE, rule);
+        let mut rig = rig_with_busy_gpu(Level::RESILIENCE, rule);
         submit_to_groups(&mut rig, 1, &["a"; 4]);
         rig.submit(gpu_job(11, "a", 9));
         rig.submit(gpu_job(12, "a", 9));
-        assert_eq!(rig.start(), [1, 2]);
+        assert_eq!(rig.start_scheduled_jobs(), [1, 2]);
         assert!(rig.reason(3, "slot_reserved").contains(&format!("last slot for job {}", id(11))));
         rig.finish(100, true);
-        assert_eq!(rig.start(), [11]);
+        assert_eq!(rig.start_scheduled_jobs(), [11]);
         rig.finish(1, true);
-        assert_eq!(rig.start(), [3]);
+        assert_eq!(rig.start_scheduled_jobs(), [3]);
     }
 }
 
 #[test]
 fn reservation_expires_behind_a_long_attempt() {
-    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
+    let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     rig.submit(gpu_job(1, "a", 9));
     submit_to_groups(&mut rig, 2, &["a"]);
     for (passed_ms, started) in [(299_000, &[][..]), (1000, &[2])] {
         rig.now += passed_ms;
         rig.apply(Command::Tick);
-        assert_eq!(rig.start(), started);
+        assert_eq!(rig.start_scheduled_jobs(), started);
     }
 }
 
 #[test]
 fn only_the_next_group_in_turn_reserves_its_slot() {
-    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
+    let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     submit_to_groups(&mut rig, 1, &["a", "b", "c"]);
     for (number, group) in (11..).zip(["a", "b", "c"]) {
         rig.submit(gpu_job(number, group, 9));
     }
-    assert_eq!(rig.start(), [2, 3]);
+    assert_eq!(rig.start_scheduled_jobs(), [2, 3]);
 }
 
 #[test]
 fn slot_is_not_reserved_for_a_job_that_could_not_use_it() {
-    let mut rig = busy_gpu(Level::RESILIENCE, group_limit(1));
+    let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     submit_to_groups(&mut rig, 1, &["a"]);
     rig.submit(gpu_job(2, "a", 8));
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     for change in [
         Command::CancelJob(vec![id(2)]),
         Command::WorkerLost(vec![(worker("gpu"), Incarnation(1))]),
@@ -115,6 +115,6 @@ fn slot_is_not_reserved_for_a_job_that_could_not_use_it() {
     ] {
         let mut rig = Rig { machine: rig.machine.clone(), ..Rig::new() };
         rig.apply(change.clone());
-        assert_eq!(rig.start(), [1], "{change:?}");
+        assert_eq!(rig.start_scheduled_jobs(), [1], "{change:?}");
     }
 }

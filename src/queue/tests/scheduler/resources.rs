@@ -100,7 +100,7 @@ fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
     let wide = submit(&mut rig, "q", sized_options(12, ""));
     let [first, second, third, fourth] =
         [(); 4].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
-    assert_eq!(rig.start(), [wide, first, second, third]);
+    assert_eq!(rig.start_scheduled_jobs(), [wide, first, second, third]);
     assert_eq!([wide, first, second, third].map(|it| worker_of(&rig, it)), ["c", "b", "b", "c"]);
     assert_eq!(
         [first, second, third].map(|it| held_resources(&rig, it)),
@@ -108,7 +108,10 @@ fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
     );
     assert!(why(&rig, fourth).contains("resources_busy: It needs gpu=1"), "{}", why(&rig, fourth));
     finish(&mut rig, second);
-    assert_eq!((rig.start(), held_resources(&rig, fourth)), (vec![fourth], "gpu=1".into()));
+    assert_eq!(
+        (rig.start_scheduled_jobs(), held_resources(&rig, fourth)),
+        (vec![fourth], "gpu=1".into())
+    );
 }
 
 #[test]
@@ -116,7 +119,7 @@ fn jobs_use_idle_devices_before_sharing_one() {
     let mut rig = with_workers(&[("a", 8, "gpu=0,0,1,1")]);
     let jobs = ["gpu=2", "gpu=1", "gpu=1", "gpu=1"]
         .map(|needs| submit(&mut rig, "q", sized_options(1, needs)));
-    assert_eq!(rig.start().len(), 3);
+    assert_eq!(rig.start_scheduled_jobs().len(), 3);
     assert_eq!(jobs.map(|job| held_resources(&rig, job)), ["gpu=0,1", "gpu=0", "gpu=1", ""]);
 }
 
@@ -142,17 +145,20 @@ fn stopping_and_detached_attempts_keep_their_devices() {
     };
     let leased = submit(&mut rig, "q", Options { setup: setup.shared(), ..Options::default() });
     let [next, last] = [(); 2].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
-    assert_eq!(rig.start(), [cancelled, leased]);
+    assert_eq!(rig.start_scheduled_jobs(), [cancelled, leased]);
     rig.cancel(cancelled);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     finish(&mut rig, cancelled);
-    assert_eq!(rig.start(), [next]);
+    assert_eq!(rig.start_scheduled_jobs(), [next]);
     finish(&mut rig, next);
     // Another process takes the name, while the first one may still run its leased attempt.
     register(&mut rig, "a", 8, "gpu=1,");
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.apply(Command::ForgetWorker(worker("a")));
-    assert_eq!((rig.start(), held_resources(&rig, leased)), (vec![leased], "gpu=1".into()));
+    assert_eq!(
+        (rig.start_scheduled_jobs(), held_resources(&rig, leased)),
+        (vec![leased], "gpu=1".into())
+    );
     assert_eq!(rig.status(last), Status::Pending);
 }
 
@@ -165,13 +171,13 @@ fn small_starts_before_large(small_queue: &str, rule: Option<QueueChange>, sizes
     rule.map(|rule| rig.apply(Command::ChangeQueue(queue("q"), rule)));
     (0..sizes).for_each(|number| _ = submit(&mut rig, "q", sized_options(5 + number, "")));
     (0..8).for_each(|_| _ = submit(&mut rig, small_queue, sized_options(1, "gpu=1")));
-    let mut running = std::collections::VecDeque::from(rig.start());
+    let mut running = std::collections::VecDeque::from(rig.start_scheduled_jobs());
     let large = submit(&mut rig, "q", sized_options(1, "gpu=4"));
     (0..35).for_each(|_| _ = submit(&mut rig, small_queue, sized_options(1, "gpu=1")));
     let mut passed = 0;
     loop {
         finish(&mut rig, running.pop_front().unwrap());
-        let started = rig.start();
+        let started = rig.start_scheduled_jobs();
         if started.contains(&large) {
             return passed;
         }
@@ -196,14 +202,14 @@ fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
     let mut rig = with_workers(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
     let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     submit(&mut rig, "q", sized_options(1, "gpu=2"));
-    assert_eq!(rig.start(), [first]);
+    assert_eq!(rig.start_scheduled_jobs(), [first]);
     for _ in 0..2 {
         let plain = submit(&mut rig, "q", Options::default());
-        assert_eq!(rig.start(), [plain]);
+        assert_eq!(rig.start_scheduled_jobs(), [plain]);
         finish(&mut rig, plain);
     }
     submit(&mut rig, "other", sized_options(1, "gpu=1"));
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
 }
 
 #[test]
@@ -214,7 +220,7 @@ fn reservation_does_not_starve_jobs_for_other_workers() {
         let serves = Serves::Payloads(["other", "q"].map(queue).into());
         rig.register(registration("payloads", 9, 1, serves));
         submit(&mut rig, "q", Options::default());
-        rig.start();
+        rig.start_scheduled_jobs();
         let mut payloads = |queue, options: Options| {
             let numbers = [0, 1, 2, 3].map(|offset| next_number(&rig) + offset);
             let job = |number| NewJob {
@@ -229,7 +235,7 @@ fn reservation_does_not_starve_jobs_for_other_workers() {
         submit(&mut rig, "q", sized_options(2, ""));
         submit(&mut rig, "q", Options::default());
         for job in own.into_iter().zip(rivals).flat_map(<[u64; 2]>::from) {
-            assert_eq!(rig.start(), [job], "{rival_queue}");
+            assert_eq!(rig.start_scheduled_jobs(), [job], "{rival_queue}");
             finish(&mut rig, job);
         }
     }
@@ -243,7 +249,7 @@ fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
     let large = submit(&mut rig, "q", sized_options(2, "gpu=2"));
     let small = submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let [plain, late] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
-    assert_eq!(rig.start(), [first, plain]);
+    assert_eq!(rig.start_scheduled_jobs(), [first, plain]);
     assert!(why(&rig, large).contains("has_reservation: Worker a is reserved for it"));
     for job in [small, late] {
         let why = why(&rig, job);
@@ -256,34 +262,34 @@ fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
     let new = new_job(next_number(&rig), "idle", Options::default());
     assert_eq!(place(&rig.machine, &|_, _| true, &Proposed::default(), &[new]), None);
     let urgent = submit(&mut rig, "q", Options { priority: 9, ..Options::default() });
-    assert_eq!(rig.start(), [urgent]);
+    assert_eq!(rig.start_scheduled_jobs(), [urgent]);
     rig.cancel(large);
-    assert_eq!(rig.start(), [small]);
+    assert_eq!(rig.start_scheduled_jobs(), [small]);
 }
 
 #[test]
 fn worker_is_not_reserved_while_its_running_job_awaits_another() {
     let mut rig = with_workers(&[("a", 2, "")]);
     let parent = submit(&mut rig, "q", Options::default());
-    rig.start();
+    rig.start_scheduled_jobs();
     submit(&mut rig, "q", sized_options(2, ""));
     let child = submit(&mut rig, "q", Options::default());
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     record_wait(&mut rig, parent, child);
-    assert_eq!(rig.start(), [child]);
+    assert_eq!(rig.start_scheduled_jobs(), [child]);
 }
 
 #[test]
-fn awaited_job_reserves_the_worker_of_its_waiter_if_it_fits() {
+fn child_job_reserves_the_worker_of_its_waiting_parent_if_it_fits() {
     let mut rig = with_workers(&[("a", 4, "")]);
     let [parent, other] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
-    rig.start();
+    rig.start_scheduled_jobs();
     let child = submit(&mut rig, "q", sized_options(3, ""));
     record_wait(&mut rig, parent, child);
     submit(&mut rig, "q", Options::default());
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     finish(&mut rig, other);
-    assert_eq!(rig.start(), [child]);
+    assert_eq!(rig.start_scheduled_jobs(), [child]);
 }
 
 #[test]
@@ -291,15 +297,15 @@ fn jobs_waiting_for_a_device_do_not_block_a_multi_slot_reservation() {
     let mut rig = with_workers(&[("a", 5, "gpu=0, mem=8GiB")]);
     submit(&mut rig, "q", sized_options(1, "gpu=1"));
     let plain = submit(&mut rig, "q", Options::default());
-    rig.start();
+    rig.start_scheduled_jobs();
     (1..=4).for_each(|gib| {
         _ = submit(&mut rig, "q", sized_options(1, &format!("gpu=1 mem={gib}GiB")))
     });
     let wide = submit(&mut rig, "q", sized_options(3, ""));
     submit(&mut rig, "q", Options::default());
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     finish(&mut rig, plain);
-    assert_eq!(rig.start(), [wide]);
+    assert_eq!(rig.start_scheduled_jobs(), [wide]);
 }
 
 #[test]
@@ -315,7 +321,7 @@ fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
         assert!(why(&rig, job).contains(expected), "{}", why(&rig, job));
     }
     let plain = [(); 6].map(|()| submit(&mut rig, "q", Options::default()));
-    assert_eq!(rig.start(), plain);
+    assert_eq!(rig.start_scheduled_jobs(), plain);
 }
 
 #[test]
@@ -333,7 +339,7 @@ fn scheduling_cost_is_independent_of_jobs_that_do_not_fit() {
         let mut rig = with_workers(&[("a", 4, "gpu=0,")]).unchecked();
         (0..count)
             .for_each(|n| _ = submit(&mut rig, "q", sized_options(1, ["gpu=1", "gpu=2"][n % 2])));
-        assert_eq!(rig.start().len(), 1);
+        assert_eq!(rig.start_scheduled_jobs().len(), 1);
         let plain = submit(&mut rig, "q", Options::default());
         // The first round after a change reads the nodes that have changed.
         rig.schedule();
@@ -365,7 +371,7 @@ fn usage_is_recorded_once_for_each_attempt() {
     let job = submit(&mut rig, "q", Options { retries: 20, backoff_ms: 0, ..Options::default() });
     let usage = |ms| Usage { cpu_ms: Some(ms), ..Usage::default() };
     for attempt in 1..=12 {
-        assert_eq!(rig.start(), [job]);
+        assert_eq!(rig.start_scheduled_jobs(), [job]);
         report(&mut rig, job, attempt == 12, usage(attempt));
         report(&mut rig, job, attempt == 12, usage(99));
     }

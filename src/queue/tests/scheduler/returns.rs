@@ -22,7 +22,7 @@ fn with_canary(old: usize, slots: u32) -> Fleet {
 }
 
 /// Starts a job, ends its attempt, and returns its worker.
-fn attempt(fleet: &mut Fleet, job: u64, error: &str, next: NextStep) -> String {
+fn run_one_attempt(fleet: &mut Fleet, job: u64, error: &str, next: NextStep) -> String {
     assert_eq!(fleet.start(), [job]);
     let worker = fleet.worker_of(job).to_owned();
     assert!(fleet.rig.try_report(job, Verdict::failed(error.into()), next));
@@ -34,7 +34,7 @@ fn declined_job_tries_each_worker_once_before_repeating() {
     for options in [Options::default(), sized_options(2, &[]), in_group("g", Options::default())] {
         let mut fleet = with_canary(40, 8);
         let job = fleet.submit("q", options);
-        let mut next = || attempt(&mut fleet, job, UNKNOWN, DELAY);
+        let mut next = || run_one_attempt(&mut fleet, job, UNKNOWN, DELAY);
         assert_eq!((0..40).map(|_| next()).collect::<BTreeSet<_>>().len(), 40);
         assert_eq!([next(), next()], ["canary", "old0"]);
     }
@@ -60,7 +60,7 @@ fn only_a_declined_job_avoids_its_worker() {
         let retries = u32::from(!at_most_once);
         let job =
             fleet.submit("q", Options { retries, setup, backoff_ms: 0, ..Options::default() });
-        let workers = [(); 2].map(|()| attempt(&mut fleet, job, error, next));
+        let workers = [(); 2].map(|()| run_one_attempt(&mut fleet, job, error, next));
         assert_eq!(workers, ["old0", expected], "{error}");
     }
 }
@@ -69,9 +69,12 @@ fn only_a_declined_job_avoids_its_worker() {
 fn failure_after_a_decline_does_not_avoid_the_worker() {
     let mut fleet = with_canary(1, 8);
     let job = fleet.submit("q", Options { retries: 2, backoff_ms: 0, ..Options::default() });
-    assert_eq!(attempt(&mut fleet, job, UNKNOWN, DELAY), "old0");
+    assert_eq!(run_one_attempt(&mut fleet, job, UNKNOWN, DELAY), "old0");
     let error = "a long error ".repeat(100);
-    assert_eq!([(); 2].map(|()| attempt(&mut fleet, job, &error, NextStep::Usual)), ["canary"; 2]);
+    assert_eq!(
+        [(); 2].map(|()| run_one_attempt(&mut fleet, job, &error, NextStep::Usual)),
+        ["canary"; 2]
+    );
 }
 
 #[test]
@@ -79,7 +82,7 @@ fn declined_job_reuses_its_worker_if_no_other_fits() {
     for slots in [1, 2] {
         let mut fleet = with_canary(1, slots);
         let job = fleet.submit("q", sized_options(slots, &[]));
-        assert_eq!([(); 2].map(|()| attempt(&mut fleet, job, UNKNOWN, DELAY)), ["old0"; 2]);
+        assert_eq!([(); 2].map(|()| run_one_attempt(&mut fleet, job, UNKNOWN, DELAY)), ["old0"; 2]);
     }
 }
 
@@ -87,7 +90,7 @@ fn declined_job_reuses_its_worker_if_no_other_fits() {
 fn decline_affects_no_other_job_or_restarted_worker() {
     let mut fleet = with_canary(1, 8);
     let job = fleet.submit("q", Options::default());
-    attempt(&mut fleet, job, UNKNOWN, DELAY);
+    run_one_attempt(&mut fleet, job, UNKNOWN, DELAY);
     fleet.submit("q", Options::default());
     let workers = |fleet: &mut Fleet| -> Vec<String> {
         fleet.schedule().iter().map(|pair| pair.worker.to_string()).collect()

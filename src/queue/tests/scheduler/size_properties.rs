@@ -17,7 +17,7 @@ use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, reservations, schedule};
 use crate::queue::tests::builders::{id, number, queue, tags};
-use crate::queue::tests::rig::restored;
+use crate::queue::tests::rig::snapshot_round_trip;
 use crate::queue::tests::scheduler::fleet::{Fleet, Host, in_group, sized_options};
 use crate::queue::tests::size::sample_or_full;
 use crate::types::{QueueName, Tag};
@@ -42,7 +42,8 @@ struct Node<'a> {
 impl Node<'_> {
     /// `queue` is `None` if the job's queue does not count as one that a worker names.
     fn accepts(&self, machine: &Machine, job: &Job, queue: Option<&QueueName>) -> bool {
-        let (selection, tags) = (machine.selection_of(&self.worker.id), &job.options().tags);
+        let (selection, tags) =
+            (machine.worker_job_selection(&self.worker.id), &job.options().tags);
         let has = |tag: &Tag| self.worker.tags.as_slice().contains(tag);
         tags.as_slice().iter().all(has)
             && self.capacity.fits(&job.size())
@@ -110,7 +111,7 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
         let size = job.size();
         let names_queue = |node: &Node<'_>| {
             node.worker.is_free()
-                && machine.selection_of(&node.worker.id).queues.contains(&job.queue)
+                && machine.worker_job_selection(&node.worker.id).queues.contains(&job.queue)
         };
         let named = nodes.iter().any(names_queue).then_some(&job.queue);
         let fitting = nodes.iter_mut().filter(|it| it.room.fits(&size));
@@ -128,7 +129,7 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
         let is_claimed = |node: &Node<'_>| {
             reserving.iter().any(|(other, size)| *other == kind && node.capacity.fits(size))
         };
-        if !size.is_plain()
+        if !size.is_one_slot_without_needs()
             && nodes.iter().any(|it| it.accepts(machine, job, named) && !is_claimed(it))
         {
             reserve(machine, &mut nodes, job);
@@ -240,7 +241,7 @@ fn job_that_fits_waits_only_for_a_reservation() {
             if machine.jobs.len() < 200 {
                 assert_eq!(
                     pairs,
-                    scheduled_pairs(&restored(machine)),
+                    scheduled_pairs(&snapshot_round_trip(machine)),
                     "a cached skyline is out of date"
                 );
             }

@@ -7,7 +7,7 @@ use crate::jobs::job::Status;
 use crate::jobs::lease::{Lease, ProcessId};
 use crate::jobs::options::Options;
 use crate::queue::apply::resources::SIZES_MAX;
-use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with_memory};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{id, number};
 use crate::queue::tests::rig::{NONE, Rig};
@@ -52,7 +52,7 @@ fn level_9_lifts_the_limit_on_sizes_and_keeps_the_order_of_waiting_jobs() {
 }
 
 #[test]
-fn queue_gains_no_turns_from_many_sizes() {
+fn queue_with_many_job_sizes_gets_no_extra_round_robin_turns() {
     let mut fleet = Fleet::unchecked();
     fleet.register("a", &host(1, &[("mem", 1000)]));
     fleet.submit_all((0..20).map(|n| ("many".into(), mem(900 - n))));
@@ -191,7 +191,7 @@ fn overtaken_job_keeps_its_turn() {
 type Generator = fn(u64) -> (String, Options);
 
 /// The steps of an idle round, of an unrelated submit with its report, and of refilling a worker.
-fn steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] {
+fn measure_scheduler_steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] {
     let mut fleet = Fleet::unchecked();
     let gpu_host = host(16, &[("gpu", 1), ("mem", 65_536)]);
     (0..workers).for_each(|number| fleet.register(&format!("w{number}"), &gpu_host));
@@ -204,7 +204,8 @@ fn steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] {
         let job = fleet.new_job("other", Options::default());
         let (machine, proposed) = (&fleet.rig.machine, Proposed::default());
         let jobs = std::slice::from_ref(&job);
-        let pairs = place_with(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs).unwrap();
+        let pairs =
+            place_with_memory(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs).unwrap();
         let job_number = number(job.id);
         fleet.rig.submit_all([job]);
         assert_eq!(fleet.rig.assign(pairs), 1);
@@ -246,8 +247,12 @@ fn scheduling_cost_is_independent_of_waiting_jobs() {
         ("unknown names", |n| ("gpu".into(), sized_options(1, &[(&format!("licence_{n}"), 1)]))),
     ];
     for (name, job) in backlogs {
-        let few = steps(200, 1000, job);
-        let many = if sample_or_full(false, true) { steps(600, 10_000, job) } else { few };
+        let few = measure_scheduler_steps(200, 1000, job);
+        let many = if sample_or_full(false, true) {
+            measure_scheduler_steps(600, 10_000, job)
+        } else {
+            few
+        };
         println!("{name}: {few:?} {many:?}");
         assert!(many[0] <= 100, "{name}: an idle round takes {} steps", many[0]);
         assert!(many[1] <= 1200, "{name}: an unrelated submit takes {} steps", many[1]);

@@ -78,9 +78,15 @@ fn lost_worker_keeps_only_its_leased_attempts() {
     let leases: Vec<_> = given.iter().map(|it| it.details().lease_ms).collect();
     assert_eq!(leases, [Some(MINUTE_MS), None]);
     lose_worker(&mut rig);
-    assert_eq!([rig.state(1), rig.state(2)], [(Status::Running, 1), (Status::Pending, 2)]);
+    assert_eq!(
+        [rig.status_and_attempt(1), rig.status_and_attempt(2)],
+        [(Status::Running, 1), (Status::Pending, 2)]
+    );
     assert!(rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
-    assert_eq!((rig.state(1), rig.machine.lease_of(id(1))), ((Status::Completed, 1), None));
+    assert_eq!(
+        (rig.status_and_attempt(1), rig.machine.lease_of(id(1))),
+        ((Status::Completed, 1), None)
+    );
 }
 
 #[test]
@@ -128,7 +134,8 @@ fn minimum_lease_raises_only_a_shorter_default() {
         rig.assign_one(number, "w", 1);
         assert_eq!(rig.machine.lease_of(id(number)).map(|it| it.lease_ms), lease_ms, "{number}");
     }
-    let grown_ms = rig.machine.longer_lease_ms(rig.machine.job(id(1)).unwrap(), 5 * MINUTE_MS);
+    let grown_ms =
+        rig.machine.lease_ms_if_extension_due(rig.machine.job(id(1)).unwrap(), 5 * MINUTE_MS);
     assert_eq!(grown_ms, Some(5 * MINUTE_MS));
 }
 
@@ -138,7 +145,7 @@ fn worker_of_an_older_release_gets_no_long_lease() {
     let (job, fence) = rig.attempt(1);
     rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
     lose_worker(&mut rig);
-    assert_eq!(rig.state(1), (Status::Pending, 2));
+    assert_eq!(rig.status_and_attempt(1), (Status::Pending, 2));
 }
 
 #[test]
@@ -149,7 +156,7 @@ fn repeated_registration_can_add_a_process_secret() {
     assert!(matches!(register(&mut rig, 1, Some(2), &[]), Outcome::Registered(_)));
     rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
     lose_worker(&mut rig);
-    assert_eq!(rig.state(1), (Status::Running, 1));
+    assert_eq!(rig.status_and_attempt(1), (Status::Running, 1));
 }
 
 #[test]
@@ -175,7 +182,10 @@ fn reregistered_process_adopts_the_attempts_it_kept() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options(), leased_options()]);
     let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![]));
-    assert_eq!([rig.state(1), rig.state(2)], [(Status::Running, 1), (Status::Pending, 2)]);
+    assert_eq!(
+        [rig.status_and_attempt(1), rig.status_and_attempt(2)],
+        [(Status::Running, 1), (Status::Pending, 2)]
+    );
     assert_eq!(rig.machine.worker(&worker("w")).unwrap().running.len(), 1);
     assert_eq!(rig.machine.assignments(&worker("w"), Incarnation(2), Fence(0), 9), []);
 
@@ -183,14 +193,17 @@ fn reregistered_process_adopts_the_attempts_it_kept() {
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
     lose_worker(&mut rig);
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
-    assert_eq!((rig.state(1), rig.attempt(1)), ((Status::Running, 1), attempt));
+    assert_eq!((rig.status_and_attempt(1), rig.attempt(1)), ((Status::Running, 1), attempt));
 }
 
 #[test]
 fn reregistration_can_keep_an_unreported_attempt_without_a_lease() {
     let mut rig = rig_with_running_jobs(Some(1), [Options::default(), Options::default()]);
     register(&mut rig, 2, Some(1), &[1]);
-    assert_eq!((rig.state(2), rig.machine.lease_of(id(1))), ((Status::Pending, 1), None));
+    assert_eq!(
+        (rig.status_and_attempt(2), rig.machine.lease_of(id(1))),
+        ((Status::Pending, 1), None)
+    );
     assert!(rig.view(2).past[0].error.contains("the lease expired"));
     assert!(rig.try_report(1, verdict_with_output(true, 0), NextStep::Usual));
 }
@@ -201,7 +214,7 @@ fn lease_that_expired_before_reregistration_stays_expired() {
     let (attempt, index) = (rig.attempt(1), lose_worker(&mut rig));
     rig.apply(Command::ExpireLeases(vec![(id(1), index)]));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![attempt]));
-    assert_eq!(rig.state(1), (Status::Pending, 2));
+    assert_eq!(rig.status_and_attempt(1), (Status::Pending, 2));
     assert!(rig.view(1).past[0].error.contains("the lease of 1m expired"));
 }
 
@@ -211,12 +224,12 @@ fn another_process_with_the_same_name_neither_adopts_nor_requeues() {
         let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
         register(&mut rig, 2, process, &[1]);
         rig.release("w", 2, &[(1, rig.fence(1))], true);
-        assert!(is_detached(&rig, 1) && rig.state(1) == (Status::Running, 1));
+        assert!(is_detached(&rig, 1) && rig.status_and_attempt(1) == (Status::Running, 1));
     }
 }
 
 #[test]
-fn forget_ends_only_detached_attempts() {
+fn forgetting_a_worker_ends_its_attempts_only_if_it_is_lost() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     let mut forget = |name| rig.apply(Command::ForgetWorker(worker(name)));
     assert_eq!(forget("w"), Outcome::WorkerForgotten(ForgetOutcome::Live));
@@ -224,7 +237,7 @@ fn forget_ends_only_detached_attempts() {
     lose_worker(&mut rig);
     let outcome = rig.apply(Command::ForgetWorker(worker("w")));
     assert_eq!(outcome, Outcome::WorkerForgotten(ForgetOutcome::Ended(1)));
-    assert_eq!(rig.state(1), (Status::Pending, 2));
+    assert_eq!(rig.status_and_attempt(1), (Status::Pending, 2));
 }
 
 #[test]
@@ -252,9 +265,9 @@ fn result_that_was_ready_in_time_survives_the_timeout() {
     assert_eq!(rig.machine.overdue(rig.machine.now(), 9).count(), 0);
     register(&mut rig, 2, Some(1), &[1]);
     rig.apply(expire.clone());
-    assert_eq!(rig.state(1), (Status::Running, 1));
+    assert_eq!(rig.status_and_attempt(1), (Status::Running, 1));
     rig.apply_after(3000, expire);
-    assert_eq!(rig.state(1), (Status::Failed, 1));
+    assert_eq!(rig.status_and_attempt(1), (Status::Failed, 1));
 }
 
 #[test]
@@ -269,13 +282,13 @@ fn at_most_once_job_is_never_requeued() {
     for fault in faults {
         let mut rig = rig_with_running_jobs(None, [lease_options(None, true)]);
         fault(&mut rig);
-        assert_eq!(rig.state(1), (Status::Failed, 1));
+        assert_eq!(rig.status_and_attempt(1), (Status::Failed, 1));
         assert!(rig.view(1).error.unwrap().starts_with("outcome unknown: "));
     }
     for (code, next) in [(EXIT_TRY_LATER, NextStep::Usual), (1, NextStep::RetryAfter(5))] {
         let mut rig = rig_with_running_jobs(None, [lease_options(None, true)]);
         assert!(rig.try_report(1, verdict_with_output(false, code), next));
-        assert_eq!(rig.state(1), (Status::Failed, 1));
+        assert_eq!(rig.status_and_attempt(1), (Status::Failed, 1));
     }
 }
 
@@ -283,7 +296,7 @@ fn at_most_once_job_is_never_requeued() {
 fn unstarted_at_most_once_job_is_requeued() {
     let mut rig = rig_with_running_jobs(Some(1), [lease_options(None, true)]);
     assert!(rig.try_report(1, Verdict::failed(String::new()), NextStep::Unstarted));
-    assert_eq!(rig.state(1), (Status::Pending, 1));
+    assert_eq!(rig.status_and_attempt(1), (Status::Pending, 1));
 }
 
 #[test]
@@ -295,7 +308,7 @@ fn restore_fails_at_most_once_jobs_and_respects_leases() {
     rig.now = rig.machine.now().0;
     rig.apply(Command::Tick);
     assert_eq!(
-        [1, 2, 3].map(|it| rig.state(it).0),
+        [1, 2, 3].map(|it| rig.status_and_attempt(it).0),
         [Status::Failed, Status::Running, Status::Failed]
     );
     assert!(is_detached(&rig, 2));
@@ -334,7 +347,10 @@ fn interrupted_attempt_keeps_its_number_reason_and_output() {
     let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
     assert!(rig.try_report(1, verdict_with_output(false, 143), NextStep::Interrupted));
     let view = rig.view(1);
-    assert_eq!((rig.state(1), &view.output[..]), ((Status::Pending, 1), &b"step 1"[..]));
+    assert_eq!(
+        (rig.status_and_attempt(1), &view.output[..]),
+        ((Status::Pending, 1), &b"step 1"[..])
+    );
     assert_eq!(
         (&*view.past[0].error, view.past[0].exit_code),
         ("given back: it was stopped", Some(143))

@@ -53,7 +53,7 @@ fn received_attempt(options: Options) -> Attempt {
     }
     rig.advance_clock(1000);
     rig.apply_due_work();
-    assert_eq!(rig.start(), [JOB]);
+    assert_eq!(rig.start_scheduled_jobs(), [JOB]);
     let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 2);
     let Ok(Reply::Reserved(mut jobs)) = Reply::from_frame(&Reply::Reserved(sent).to_frame(0))
     else {
@@ -128,7 +128,7 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
 }
 
 #[test]
-fn each_option_alone_reaches_a_worker() {
+fn each_job_option_reaches_the_worker_when_set_alone() {
     let plain = received_attempt(Options::default());
     let names = Options::NONE.rows().map(|(name, ..)| name);
     for name in names.filter(|name| !INTERNAL_OPTIONS.contains(name)) {
@@ -140,7 +140,7 @@ fn each_option_alone_reaches_a_worker() {
 }
 
 #[test]
-fn each_setup_option_alone_reaches_a_worker() {
+fn each_setup_option_reaches_the_worker_when_set_alone() {
     let plain = received_attempt(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
         // An array never runs.

@@ -15,7 +15,7 @@ use crate::wire::message::{Reply, Request};
 fn rig_with_stopping_job(slots: u32, level: Level) -> Rig {
     let mut rig = rig(slots);
     rig.submit_commands([1]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.cancel(1);
     rig.raise_level(level);
     rig.restore();
@@ -49,11 +49,11 @@ fn slot_is_free_once_the_attempt_has_ended() {
         let mut rig = rig_with_stopping_job(1, Level::RESILIENCE);
         rig.submit_commands([2]);
         rig.advance_clock(8_000);
-        assert_eq!(rig.start(), NONE);
+        assert_eq!(rig.start_scheduled_jobs(), NONE);
         assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
         let reasons = rig.machine.why(id(2)).unwrap().reasons;
         assert_eq!(reasons, [Reason::Full { workers: 1, running: 1, slots: 1 }]);
         end(&mut rig);
-        assert_eq!(rig.start(), [2]);
+        assert_eq!(rig.start_scheduled_jobs(), [2]);
     }
 }

@@ -37,7 +37,7 @@ fn crash(rig: &mut Rig) {
 fn crash_twice(rig: &mut Rig, jobs: impl IntoIterator<Item = NewJob>) {
     rig.apply(Command::SubmitJob(jobs.into_iter().collect()));
     for _ in 0..2 {
-        rig.start();
+        rig.start_scheduled_jobs();
         crash(rig);
     }
     rig.restore();
@@ -48,9 +48,9 @@ fn plain_job(number: u64) -> NewJob {
 }
 
 /// Runs jobs 1 to `last`, of which only `culprit` crashes `w`. Returns the number of crashes.
-fn assert_fails_alone(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
+fn assert_only_culprit_fails(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
     let mut crashes = 0;
-    while let started @ [_, ..] = &*rig.start() {
+    while let started @ [_, ..] = &*rig.start_scheduled_jobs() {
         if started.contains(&culprit) {
             crash(rig);
             crashes += 1;
@@ -71,7 +71,7 @@ fn job_that_crashes_its_worker_fails_alone() {
     for culprit in [1, 5, 9] {
         let mut rig = rig(Level::RESILIENCE, 10);
         rig.apply(Command::SubmitJob((1..=9).map(plain_job).collect()));
-        assert_eq!(assert_fails_alone(&mut rig, culprit, 9), 3);
+        assert_eq!(assert_only_culprit_fails(&mut rig, culprit, 9), 3);
     }
 }
 
@@ -81,11 +81,11 @@ fn crashing_job_does_not_fail_jobs_with_earlier_worker_losses() {
         let mut rig = rig(Level::RESILIENCE, 10);
         rig.apply(Command::SubmitJob((1..=8).map(plain_job).collect()));
         for _ in 0..earlier_deaths {
-            rig.start();
+            rig.start_scheduled_jobs();
             crash(&mut rig);
         }
         rig.submit(plain_job(9));
-        assert_eq!(assert_fails_alone(&mut rig, 9, 9), 6 - earlier_deaths);
+        assert_eq!(assert_only_culprit_fails(&mut rig, 9, 9), 6 - earlier_deaths);
     }
 }
 
@@ -93,7 +93,7 @@ fn crashing_job_does_not_fail_jobs_with_earlier_worker_losses() {
 fn crashing_job_in_a_backlog_gets_only_one_free_attempt() {
     let mut rig = rig(Level::RESILIENCE, 4);
     rig.apply(Command::SubmitJob((1..=40).map(plain_job).collect()));
-    assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
+    assert_eq!(assert_only_culprit_fails(&mut rig, 1, 40), 4);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn job_with_two_attempts_survives_a_crashing_neighbour() {
     let mut rig = rig(Level::RESILIENCE, 10);
     rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
     rig.apply(Command::SubmitJob((1..=4).map(plain_job).collect()));
-    assert_eq!(assert_fails_alone(&mut rig, 2, 4), 3);
+    assert_eq!(assert_only_culprit_fails(&mut rig, 2, 4), 3);
 }
 
 fn prefetching_rig(level: Level, jobs: u64) -> Rig {
@@ -116,7 +116,7 @@ fn prefetching_rig(level: Level, jobs: u64) -> Rig {
 
 /// Lets a prefetching `w` start some of its jobs and crash. Returns how many jobs it was assigned.
 fn start_and_crash(rig: &mut Rig, started: &[u64]) -> usize {
-    let assigned = rig.start();
+    let assigned = rig.start_scheduled_jobs();
     for number in started.iter().filter(|number| assigned.contains(number)) {
         if rig.job(*number).attempt > 1 {
             let (job, fence) = rig.attempt(*number);
@@ -136,8 +136,8 @@ fn prefetched_jobs_are_not_blamed() {
         assert_eq!(start_and_crash(&mut rig, &[3]), 8);
     }
     assert_eq!(rig.status(3), Status::Failed);
-    assert_eq!(rig.start(), [1, 2, 4, 5, 6, 7, 8]);
-    assert_eq!((rig.job(1).attempts_used(), rig.job(1).deaths().count()), (1, 0));
+    assert_eq!(rig.start_scheduled_jobs(), [1, 2, 4, 5, 6, 7, 8]);
+    assert_eq!((rig.job(1).attempts_used(), rig.job(1).crashed_attempts().count()), (1, 0));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn started_jobs_of_a_prefetching_worker_become_suspects() {
     for _ in 0..3 {
         assert_eq!(start_and_crash(&mut rig, &[1, 2, 3]), 5);
     }
-    assert_eq!(rig.start(), [1, 4, 5]);
+    assert_eq!(rig.start_scheduled_jobs(), [1, 4, 5]);
 }
 
 #[test]
@@ -169,22 +169,22 @@ fn job_whose_start_is_never_reported_eventually_fails() {
 }
 
 #[test]
-fn crash_is_not_an_interruption() {
+fn worker_crash_does_not_count_towards_the_interruption_limit() {
     let mut rig = rig(Level::RESILIENCE, 10);
     crash_twice(&mut rig, [plain_job(1)]);
     let options = Options { interruptions: Some(0), ..Options::default() };
     rig.submit(NewJob { options: Some(options.into()), ..plain_job(2) });
-    assert_eq!(rig.start().len(), 2);
+    assert_eq!(rig.start_scheduled_jobs().len(), 2);
     rig.advance_clock(60_000);
     crash(&mut rig);
-    assert_fails_alone(&mut rig, 1, 2);
+    assert_only_culprit_fails(&mut rig, 1, 2);
 }
 
 #[test]
 fn suspects_are_not_isolated_below_level_8() {
     let mut rig = rig(Level::GROUPS, 4);
     crash_twice(&mut rig, (1..=3).map(plain_job));
-    assert_eq!(rig.start(), [1, 2, 3]);
+    assert_eq!(rig.start_scheduled_jobs(), [1, 2, 3]);
 }
 
 #[test]
@@ -192,14 +192,14 @@ fn other_jobs_overtake_a_waiting_suspect() {
     for group in ["", "g"] {
         let mut rig = rig(Level::RESILIENCE, 3);
         crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
-        assert_eq!(rig.start(), [1]);
+        assert_eq!(rig.start_scheduled_jobs(), [1]);
         submit_to_groups(&mut rig, 11, &[group; 5]);
-        assert_eq!(rig.start(), [11, 12]);
+        assert_eq!(rig.start_scheduled_jobs(), [11, 12]);
         assert!(rig.reason(2, "crash_suspect").contains("w is already running one"));
         rig.finish(11, true);
-        assert_eq!(rig.start(), [13]);
+        assert_eq!(rig.start_scheduled_jobs(), [13]);
         rig.finish(1, true);
-        assert_eq!(rig.start(), [2], "a suspect keeps its position");
+        assert_eq!(rig.start_scheduled_jobs(), [2], "a suspect keeps its position");
     }
 }
 
@@ -208,9 +208,9 @@ fn ordered_group_waits_for_its_suspect() {
     let mut rig = rig(Level::RESILIENCE, 4);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(4));
     crash_twice(&mut rig, [member(1, "q", "a"), member(2, "q", "b"), member(3, "q", "b")]);
-    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.start_scheduled_jobs(), [1]);
     rig.finish(1, true);
-    assert_eq!(rig.start(), [2]);
+    assert_eq!(rig.start_scheduled_jobs(), [2]);
 }
 
 #[test]
@@ -235,23 +235,23 @@ fn second_suspect_is_not_assigned_to_the_same_worker() {
     assert_eq!(rig.assign(vec![pair(1, "w", 3), pair(2, "w", 3)]), 1);
     rig.restore();
     assert_eq!(rig.assign(vec![pair(3, "w", 3)]), 0);
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
 }
 
 #[test]
-fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
+fn crash_suspect_in_a_busy_queue_is_not_starved() {
     let mut rig = rig(Level::RESILIENCE, 6);
     let others = (1..=5).map(|number| member(number, "other", ""));
     crash_twice(&mut rig, others.chain([plain_job(6)]));
-    let mut suspect = rig.start()[0];
+    let mut suspect = rig.start_scheduled_jobs()[0];
     submit_to_groups(&mut rig, 101, &[""; 40]);
-    let mut ordinary = rig.start();
+    let mut ordinary = rig.start_scheduled_jobs();
     let mut order = vec![suspect];
     for _ in 0..2 {
         rig.finish(ordinary.remove(0), true);
-        ordinary.extend(rig.start());
+        ordinary.extend(rig.start_scheduled_jobs());
         rig.finish(suspect, true);
-        suspect = rig.start()[0];
+        suspect = rig.start_scheduled_jobs()[0];
         order.push(suspect);
     }
     assert!(order.contains(&6), "{order:?}");
@@ -269,11 +269,11 @@ fn suspects_are_isolated_in_a_queue_with_many_tags() {
         unserved.chain([plain_job(1), tagged(2, "t"), tagged(3, "t"), plain_job(4)]),
     );
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Pause));
-    assert_eq!(rig.start(), NONE);
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Resume));
     for number in 1..=4 {
         rig.submit(tagged(10 + number, "t"));
-        assert_eq!(rig.start(), [number, 10 + number]);
+        assert_eq!(rig.start_scheduled_jobs(), [number, 10 + number]);
         rig.finish(number, true);
     }
 }
@@ -284,11 +284,11 @@ fn manual_retry_clears_the_suspicion() {
     crash_twice(&mut rig, (1..=2).map(plain_job));
     rig.cancel(2);
     rig.apply(Command::RetryJob(vec![id(2)]));
-    assert_eq!(rig.start().len(), 2);
+    assert_eq!(rig.start_scheduled_jobs().len(), 2);
 }
 
 #[test]
-fn timeout_is_not_a_worker_death() {
+fn attempt_timeout_does_not_count_as_a_worker_crash() {
     let mut rig = rig(Level::RESILIENCE, 4);
     let options = Options { timeout_ms: Some(1), retries: 5, backoff_ms: 0, ..Options::default() };
     rig.apply(Command::SubmitJob(vec![
@@ -296,7 +296,7 @@ fn timeout_is_not_a_worker_death() {
         member_with(2, "", options),
     ]));
     for _ in 0..3 {
-        assert_eq!(rig.start(), [1, 2]);
+        assert_eq!(rig.start_scheduled_jobs(), [1, 2]);
         // The first expiry ends the attempts, and the second ends the wait for their stop.
         for _ in 0..2 {
             rig.advance_clock(60_000);

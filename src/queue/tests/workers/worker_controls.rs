@@ -5,7 +5,7 @@ use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, Progress, ProgressReport};
 use crate::jobs::job::{EXIT_TRY_LATER, NewJob, Serves, Status, Verdict};
 use crate::jobs::options::{Options, RETRIES_MAX};
 use crate::queue::tests::builders::{command, id, registration, update, worker};
-use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::rig::{Rig, snapshot_round_trip};
 use crate::types::{Fence, Incarnation, Millis};
 
 fn set_intake(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
@@ -38,7 +38,7 @@ fn progress(rig: &Rig, number: u64) -> Option<Progress> {
     rig.view(number).progress
 }
 
-fn start(rig: &mut Rig, start: u64, gave_up: Option<u64>) {
+fn register_incarnation_of_w(rig: &mut Rig, start: u64, gave_up: Option<u64>) {
     let gave_up = gave_up.map(Incarnation);
     rig.register(Registration { gave_up, ..registration("w", start, 2, Serves::Commands) });
 }
@@ -64,15 +64,15 @@ fn quiet_worker_keeps_its_jobs_and_gets_no_new_ones() {
 #[test]
 fn restart_keeps_quiet_and_clears_drain() {
     let mut rig = Rig::new();
-    start(&mut rig, 1, None);
+    register_incarnation_of_w(&mut rig, 1, None);
     set_intake(&mut rig, "w", Intake::Drain);
     // The same process is still draining after it lost its lease.
-    start(&mut rig, 2, Some(1));
+    register_incarnation_of_w(&mut rig, 2, Some(1));
     assert_eq!(intake(&rig, "w"), Intake::Drain);
-    start(&mut rig, 3, None);
+    register_incarnation_of_w(&mut rig, 3, None);
     assert_eq!(intake(&rig, "w"), Intake::Open);
     set_intake(&mut rig, "w", Intake::Quiet);
-    start(&mut rig, 4, None);
+    register_incarnation_of_w(&mut rig, 4, None);
     assert_eq!(intake(&rig, "w"), Intake::Quiet);
 }
 
@@ -156,7 +156,7 @@ fn progress_survives_a_restore() {
         let fence = rig.assign_one(1, "w", 1);
         report_progress(&mut rig, 1, fence, 40, note);
         set_intake(&mut rig, "w", Intake::Quiet);
-        assert!(restored(&rig.machine) == rig.machine, "{note:?}");
+        assert!(snapshot_round_trip(&rig.machine) == rig.machine, "{note:?}");
     }
 }
 

@@ -210,8 +210,8 @@ impl<'a, M: Model> Search<'a, M> {
             let others = std::mem::take(next);
             self.placed.push(Placed { op, before, others, is_settled });
             self.set = set;
-            let is_known = self.is_known(op);
-            self.list.lift(op, is_known);
+            let is_known = self.has_known_outcome(op);
+            self.list.unlink_operation(op, is_known);
             if let Some(rank) = rank {
                 self.ranked.remove(&rank);
             }
@@ -226,8 +226,8 @@ impl<'a, M: Model> Search<'a, M> {
     fn backtrack(&mut self) -> Option<usize> {
         loop {
             let Placed { op, before, others, is_settled } = self.placed.pop()?;
-            let is_known = self.is_known(op);
-            self.list.unlift(op, is_known);
+            let is_known = self.has_known_outcome(op);
+            self.list.relink_operation(op, is_known);
             self.ranked.extend(self.rank(op));
             self.unplaced += usize::from(is_known);
             self.set ^= self.key(op);
@@ -243,7 +243,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    fn is_known(&self, op: usize) -> bool {
+    fn has_known_outcome(&self, op: usize) -> bool {
         self.history.get(op).is_some_and(|operation| operation.returned.is_some())
     }
 
@@ -317,7 +317,7 @@ impl List {
 
     /// Unlinks an operation's invocation event, and its return event if the outcome is known. The
     /// removed events keep their own links.
-    fn lift(&mut self, op: usize, is_known: bool) {
+    fn unlink_operation(&mut self, op: usize, is_known: bool) {
         self.unlink(op);
         if is_known {
             self.unlink(self.count + op);
@@ -325,7 +325,7 @@ impl List {
     }
 
     /// Reverses the last `lift`.
-    fn unlift(&mut self, op: usize, is_known: bool) {
+    fn relink_operation(&mut self, op: usize, is_known: bool) {
         if is_known {
             self.relink(self.count + op);
         }

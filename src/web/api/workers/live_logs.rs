@@ -50,7 +50,7 @@ pub(in crate::web::api) struct ReadsShape {
     reads: Vec<ReadShape>,
 }
 
-pub(in crate::web::api) async fn await_reads(
+pub(in crate::web::api) async fn long_poll_output_reads(
     call: Call,
     body: AwaitBody,
 ) -> Result<Json<ReadsShape>, Refusal> {
@@ -106,7 +106,7 @@ pub(in crate::web::api) struct AnswerBody {
     ended: bool,
 }
 
-pub(in crate::web::api) async fn answer(
+pub(in crate::web::api) async fn post_output_answer(
     call: Call,
     body: AnswerBody,
 ) -> Result<Json<Empty>, Refusal> {

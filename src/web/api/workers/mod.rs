@@ -88,7 +88,7 @@ pub(super) struct RegisterBody {
     resources: Resources,
 }
 
-fn parse_process(
+fn parse_worker_process_info(
     secret: Option<&str>,
     kept: &[HeldBody],
     resources: Resources,
@@ -97,7 +97,7 @@ fn parse_process(
         let text = format!("`kept` lists {} jobs; the limit is {ATTEMPTS_MAX}", kept.len());
         return Err(Refusal::invalid(text));
     }
-    let kept = kept.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
+    let kept = kept.iter().map(HeldBody::parse_id_and_fence).collect::<Result<Vec<_>, _>>()?;
     if let Some(fault) = resources.validation_error() {
         return Err(Refusal::invalid(format!("resources: {fault}")));
     }
@@ -144,7 +144,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
         kept,
         resources,
     } = body;
-    let process = parse_process(process.as_deref(), &kept, resources)?;
+    let process = parse_worker_process_info(process.as_deref(), &kept, resources)?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -210,7 +210,7 @@ struct HeldBody {
 }
 
 impl HeldBody {
-    fn pair(&self) -> Result<(JobId, Fence), Refusal> {
+    fn parse_id_and_fence(&self) -> Result<(JobId, Fence), Refusal> {
         let wrong = |error: IdError| Refusal::invalid(format!("{:?}: {error}", self.id));
         Ok((self.id.parse().map_err(wrong)?, Fence(self.fence.0)))
     }
@@ -444,7 +444,7 @@ pub(super) async fn heartbeat(
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let HeartbeatBody { incarnation, draining, jobs } = body;
-    let held = jobs.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
+    let held = jobs.iter().map(HeldBody::parse_id_and_fence).collect::<Result<Vec<_>, _>>()?;
     if held.len() > HELD_MAX {
         let text = format!("the heartbeat lists {} jobs; the limit is {HELD_MAX}", held.len());
         return Err(Refusal::invalid(text));
@@ -521,7 +521,7 @@ impl EndBody {
         };
         let error =
             self.error.map(|text| truncate(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);
-        let (job, fence) = HeldBody { id: self.id, fence: self.fence }.pair()?;
+        let (job, fence) = HeldBody { id: self.id, fence: self.fence }.parse_id_and_fence()?;
         let output = match (self.output, self.output_base64) {
             (Some(_), Some(_)) => return Err(Refusal::invalid("specify only one output field")),
             (None, Some(text)) => decoded(&text).map_err(Refusal::invalid)?,
@@ -613,7 +613,7 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
     if updates.is_empty() {
         return Err(Refusal::invalid("the report has no jobs"));
     }
-    let updates = apply_job_options(&call, updates).await?;
+    let updates = apply_ok_codes_and_output_limit(&call, updates).await?;
     if let Some(fault) = updates.iter().find_map(AttemptReport::fault) {
         return Err(Refusal::invalid(fault));
     }
@@ -642,7 +642,7 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
 
 /// Marks an attempt as failed if the job's ok-codes do not include the exit code, and truncates its
 /// output to what the job keeps.
-async fn apply_job_options(
+async fn apply_ok_codes_and_output_limit(
     call: &Call,
     mut updates: Vec<AttemptReport>,
 ) -> Result<Vec<AttemptReport>, Refusal> {
@@ -718,7 +718,7 @@ pub(super) async fn release(call: Call, body: ReleaseBody) -> Result<Json<Releas
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let ReleaseBody { incarnation, jobs, leaving } = body;
-    let jobs = jobs.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
+    let jobs = jobs.iter().map(HeldBody::parse_id_and_fence).collect::<Result<Vec<_>, _>>()?;
     let incarnation = Incarnation(incarnation.0);
     let release = Release { worker, incarnation, jobs, leaving };
     let Reply::Released { count } = call.ask(Request::ReleaseJobs(release)).await? else {

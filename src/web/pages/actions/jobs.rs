@@ -96,7 +96,7 @@ impl Operation {
     }
 
     /// States [`Self::applies_to`] for users.
-    pub(super) fn rule_text(self) -> &'static str {
+    pub(super) fn eligibility_text(self) -> &'static str {
         match self {
             Self::RunNow => "Only scheduled and retrying jobs can be run now.",
             Self::Retry => "Only failed and cancelled jobs can be retried.",
@@ -166,7 +166,7 @@ fn parse_filter(frame: &Frame, query: &str) -> Result<JobFilter, Refusal> {
 }
 
 /// Reads the state that a page showed, so that an action ignores what happened afterwards.
-async fn read_at_entry<T: Send + 'static>(
+async fn read_state_at_log_index<T: Send + 'static>(
     call: &Call,
     entry: Index,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
@@ -183,7 +183,7 @@ pub(super) async fn confirm_selected(
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
     if let Some(like) = form.get("like")? {
-        return confirm_similar(call, form, operation, like).await;
+        return confirm_similar_failures(call, form, operation, like).await;
     }
     // The list's form also has the fields for all matching jobs.
     let _unused = (form.text("filter")?, form.text("entry")?);
@@ -194,13 +194,16 @@ pub(super) async fn confirm_selected(
         let targets: Vec<&Job> =
             known.filter(|job| operation.applies_to(State::from_job(job))).collect();
         if targets.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
+            return Err(Refusal::invalid(format!(
+                "Nothing to do. {}",
+                operation.eligibility_text()
+            )));
         }
         let skipped = (ids.len() - targets.len()) as u64;
         let scope = html! {
             @if skipped > 0 {
                 p .notice {
-                    (format_job_count(skipped)) " will be skipped. " (operation.rule_text())
+                    (format_job_count(skipped)) " will be skipped. " (operation.eligibility_text())
                 }
             }
         };
@@ -210,7 +213,7 @@ pub(super) async fn confirm_selected(
     .await?
 }
 
-async fn confirm_similar(
+async fn confirm_similar_failures(
     call: &Call,
     form: &mut Query,
     operation: Operation,
@@ -218,13 +221,13 @@ async fn confirm_similar(
 ) -> Result<Confirmation, Refusal> {
     let entry = Index(required(form.get("entry")?, "entry")?);
     form.end()?;
-    read_at_entry(call, entry, move |machine| {
+    read_state_at_log_index(call, entry, move |machine| {
         let targets = similar_failures(machine, like);
         if targets.is_empty() {
             return Err(Refusal::invalid("no matching jobs"));
         }
         let scope = html! {
-            (offer_dependents(machine, operation, &targets))
+            (retry_dependents_option(machine, operation, &targets))
             p .dim { "Jobs that fail later are not affected." }
         };
         let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
@@ -234,7 +237,7 @@ async fn confirm_similar(
 }
 
 /// Offers to extend a retry to the jobs that failed because of its targets.
-pub(crate) fn offer_dependents(
+pub(crate) fn retry_dependents_option(
     machine: &Machine,
     operation: Operation,
     targets: &[&Job],
@@ -268,7 +271,7 @@ pub(super) async fn failed_dependents(call: &Call, ids: Vec<JobId>) -> Result<Ve
 
 /// Returns the failed jobs that have the same queue and cause as the job `like`.
 fn similar_failures(machine: &Machine, like: JobId) -> Vec<&Job> {
-    let key = |job: &Job| (job.queue.clone(), failure::cause(job));
+    let key = |job: &Job| (job.queue.clone(), failure::failure_grouping_key(job));
     let wanted = machine.job(like).map(|job| key(job));
     machine.failures().map(|job| &**job).filter(|job| Some(key(job)) == wanted).collect()
 }
@@ -284,7 +287,7 @@ pub(super) async fn confirm_matching(
     let _selected = form.all("id");
     form.end()?;
     let filter = parse_filter(frame, &query)?;
-    read_at_entry(call, entry, move |machine| {
+    read_state_at_log_index(call, entry, move |machine| {
         let eligible = |job: &Job| operation.applies_to(State::from_job(job));
         let found = filter.select(machine, usize::MAX, Budget::CONFIRMATION, eligible);
         // Changing only some of the jobs could start the others, or change their order.
@@ -292,14 +295,14 @@ pub(super) async fn confirm_matching(
             return Err(Refusal::invalid(SEARCH_TIMED_OUT));
         }
         if found.jobs.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.eligibility_text())));
         }
         let scope = html! {
             p .chips { @for (name, value) in filter.terms.pairs() {
                 span .tag { (name) ": " (value) }
             } }
-            (offer_dependents(machine, operation, &found.jobs))
-            p .dim { (operation.rule_text()) " Jobs that match the filter later are not affected." }
+            (retry_dependents_option(machine, operation, &found.jobs))
+            p .dim { (operation.eligibility_text()) " Jobs that match the filter later are not affected." }
             @if found.next.is_some() {
                 p .notice { "More jobs may match. Repeat the action for the rest." }
             }
@@ -338,13 +341,13 @@ async fn targets(
                 }
                 Ok(target_ids(machine, &found.jobs, with_dependents))
             };
-            read_at_entry(call, entry, select).await??
+            read_state_at_log_index(call, entry, select).await??
         }
         (_, Some(like), Some(entry)) => {
             let select = move |machine: &Machine| {
                 target_ids(machine, &similar_failures(machine, like), with_dependents)
             };
-            read_at_entry(call, entry, select).await?
+            read_state_at_log_index(call, entry, select).await?
         }
         _ => {
             let mut ids = selected_ids(form)?;
@@ -383,7 +386,7 @@ pub(super) async fn perform(
     let done = results.iter().filter(|result| result.is_ok()).count();
     let mut message = operation.result_message(done as u64);
     if done > 0 && matches!(operation, Operation::Retry | Operation::Restart) {
-        message = with_stale_results(call, &ids, message).await;
+        message = append_stale_result_count(call, &ids, message).await;
     }
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
@@ -401,8 +404,12 @@ pub(super) async fn perform(
 }
 
 /// Adds to the message of a retry how many completed jobs now have stale results.
-pub(super) async fn with_stale_results(call: &Call, retried: &[JobId], message: String) -> String {
-    match call.client().stale_results(retried).await.len() {
+pub(super) async fn append_stale_result_count(
+    call: &Call,
+    retried: &[JobId],
+    message: String,
+) -> String {
+    match call.client().jobs_with_stale_inputs(retried).await.len() {
         0 => message,
         stale => format!(
             "{message} Stale results: {} had completed before an input ran again.",

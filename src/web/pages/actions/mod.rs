@@ -15,7 +15,7 @@ use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
 use maud::html;
 
 use self::confirmation::Confirmation;
-pub(crate) use self::jobs::{DEPENDENTS, Operation, offer_dependents};
+pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_option};
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
@@ -128,7 +128,7 @@ fn page_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -
         }
         Ok(Outcome::Duplicate { refusal, holder }) => {
             let link = html! { p { a .button href=(job_url(frame, holder)) { "Open that job" } } };
-            layout::error_page_with(frame, &refusal, &link)
+            layout::error_page_with_remedy(frame, &refusal, &link)
         }
         Err(refusal) => layout::error_page(frame, &refusal),
     }

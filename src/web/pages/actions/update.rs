@@ -9,7 +9,9 @@ use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::{DEPENDENTS, failed_dependents, retry, with_stale_results};
+use crate::web::pages::actions::jobs::{
+    DEPENDENTS, append_stale_result_count, failed_dependents, retry,
+};
 use crate::web::pages::actions::submit::redirect;
 use crate::web::pages::actions::{Outcome, required};
 use crate::web::query::Query;
@@ -26,7 +28,7 @@ pub(super) async fn perform(
 ) -> Result<Outcome, Refusal> {
     let id: JobId = required(form.get("id")?, "id")?;
     let mode = RetryMode { ignores_after: false, restarts: form.text("restart")?.is_some() };
-    let correction = correction(form)?;
+    let correction = parse_edited_fields(form)?;
     let with_dependents = form.text(DEPENDENTS)?.is_some();
     form.end()?;
     let message = if is_retry {
@@ -36,7 +38,7 @@ pub(super) async fn perform(
         if !dependents.is_empty() {
             first_rejection(retry(call, &dependents).await?)?;
         }
-        with_stale_results(call, &[id], "Job requeued.".into()).await
+        append_stale_result_count(call, &[id], "Job requeued.".into()).await
     } else if correction.is_empty() {
         "Job unchanged.".into()
     } else {
@@ -53,7 +55,7 @@ fn first_rejection(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
 
 /// Reads the fields that the user has edited, so that the form undoes no concurrent update. An
 /// emptied field restores the default.
-fn correction(form: &mut Query) -> Result<Correction, Refusal> {
+fn parse_edited_fields(form: &mut Query) -> Result<Correction, Refusal> {
     let mut edited = |name, old_name| -> Result<Option<(String, String)>, Refusal> {
         let (new, old) = (form.text(name)?.unwrap_or_default(), form.text(old_name)?);
         let old = old.unwrap_or_default();
@@ -93,7 +95,7 @@ mod tests {
     use crate::jobs::options::Tags;
 
     fn read(form: &str) -> Result<Correction, String> {
-        correction(&mut Query::new(form.as_bytes())).map_err(|refusal| refusal.message)
+        parse_edited_fields(&mut Query::new(form.as_bytes())).map_err(|refusal| refusal.message)
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::net::replica_queries;
 use crate::queue::query::workflow::{Stage, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::with_stale_results;
+use crate::web::pages::actions::jobs::append_stale_result_count;
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
 use crate::web::pages::widgets::display::{format_count, format_job_count};
 use crate::web::query::Query;
@@ -87,7 +87,10 @@ impl WorkflowAction {
     fn confirmation(self, id: JobId, stages: &[(&str, u64)]) -> Result<Confirmation, Refusal> {
         let operation = self.operation();
         if stages.is_empty() {
-            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule_text())));
+            return Err(Refusal::invalid(format!(
+                "Nothing to do. {}",
+                operation.eligibility_text()
+            )));
         }
         let explanation = html! {
             p { (self.consequence()) }
@@ -119,7 +122,7 @@ impl WorkflowAction {
         };
         let message = self.operation().result_message(changed);
         Ok(Outcome::Done(match self {
-            Self::Retry => with_stale_results(call, &[id], message).await,
+            Self::Retry => append_stale_result_count(call, &[id], message).await,
             Self::Cancel => message,
         }))
     }

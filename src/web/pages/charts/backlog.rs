@@ -91,7 +91,7 @@ impl Samples {
 
         collections::sort_by_key(&mut queues, |(_, queue)| Reverse(queue.counts.pending()));
         for (name, queue) in queues.into_iter().take(QUEUES_MAX) {
-            self.track(name, queue.counts.pending() > 0, now);
+            self.allocate_series_if_possible(name, queue.counts.pending() > 0, now);
         }
         for (name, series) in &mut self.queues {
             let counts = find_queue(machine, name).map(|queue| queue.counts).unwrap_or_default();
@@ -101,7 +101,7 @@ impl Samples {
     }
 
     /// Gives a queue a series if one is free, or if the queue is busy and another queue is idle.
-    fn track(&mut self, name: &QueueName, is_busy: bool, now: Millis) {
+    fn allocate_series_if_possible(&mut self, name: &QueueName, is_busy: bool, now: Millis) {
         if self.queues.contains_key(name) {
             return;
         }
@@ -160,7 +160,8 @@ impl BacklogHistory {
     ) -> (Vec<Option<Sample>>, bool) {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         let series = queue.map_or(Some(&samples.all), |queue| samples.queues.get(queue));
-        let buckets = range.times(now).map(|start| series?.get(range, start)).collect();
+        let buckets =
+            range.bucket_start_times(now).map(|start| series?.get(range, start)).collect();
         (buckets, samples.is_partial && queue.is_none())
     }
 }

@@ -112,7 +112,7 @@ impl Charts {
             let steps = buckets.next().filter(|_| start.0 + range.bucket_ms > self.node_started.0);
             steps.map(|steps| steps.iter().map(|counts| u64::from(value(counts))).sum())
         };
-        range.times(now).map(sum).collect()
+        range.bucket_start_times(now).map(sum).collect()
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) enum Unit {
 
 impl Unit {
     /// Returns a round value for the middle grid line, which is at least half of `peak`.
-    fn half_scale(self, peak: u64) -> u64 {
+    fn middle_gridline_value(self, peak: u64) -> u64 {
         let half = peak.div_ceil(2);
         match self {
             Self::Jobs => {
@@ -120,7 +120,7 @@ pub(super) struct Chart {
 impl Chart {
     pub(super) fn render(&self, frame: &Frame, range: Range) -> Markup {
         let peak = self.lines.iter().map(Line::peak).max().unwrap_or_default();
-        let half = self.unit.half_scale(peak);
+        let half = self.unit.middle_gridline_value(peak);
         let is_empty = self.lines.iter().all(|line| line.values.iter().all(Option::is_none));
         let summary =
             format!("{}, last {}: peak {}", self.title, range.name, self.unit.format(peak));
@@ -165,7 +165,7 @@ impl Chart {
             };
             self.lines.iter().filter_map(value).collect()
         };
-        html! { @for (bucket, start) in range.times(frame.now).enumerate() {
+        html! { @for (bucket, start) in range.bucket_start_times(frame.now).enumerate() {
             @let values = values(bucket);
             rect .gap[values.is_empty()] x=(bucket as u64 * BUCKET_WIDTH) width=(BUCKET_WIDTH)
                 height=(HEIGHT) {
@@ -227,8 +227,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn axis_is_round_and_covers_the_peak() {
-        let top = |unit: Unit, peak| unit.label(2 * unit.half_scale(peak));
+    fn axis_maximum_is_a_round_number_at_or_above_the_peak() {
+        let top = |unit: Unit, peak| unit.label(2 * unit.middle_gridline_value(peak));
         assert_eq!([0, 3, 120, 2_000_000].map(|it| top(Unit::Jobs, it)), ["2", "4", "200", "2M"]);
         let waits = [0, 45_000, 200_000_000].map(|it| top(Unit::Milliseconds, it));
         assert_eq!(waits, ["2s", "1m", "4d"]);

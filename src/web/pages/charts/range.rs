@@ -41,7 +41,7 @@ impl Range {
     }
 
     /// Iterates over the start times of the buckets.
-    pub(super) fn times(self, now: Millis) -> impl Iterator<Item = Millis> {
+    pub(super) fn bucket_start_times(self, now: Millis) -> impl Iterator<Item = Millis> {
         (0..self.buckets).map(move |bucket| Millis(self.start(now).0 + bucket * self.bucket_ms))
     }
 }

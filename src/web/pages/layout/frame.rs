@@ -92,7 +92,7 @@ impl Frame {
     }
 
     /// Returns whether the viewer may submit commands, not only payloads.
-    pub(crate) fn allows_commands(&self) -> bool {
+    pub(crate) fn may_submit_command_jobs(&self) -> bool {
         self.allows(Right::Submit) && (self.pass.commands || self.pass.role == Role::Admin)
     }
 
@@ -105,7 +105,7 @@ impl Frame {
     }
 
     /// Returns a link to this page at another log index.
-    pub(super) fn link_at(&self, at: Option<Index>) -> String {
+    pub(super) fn current_page_url_at_index(&self, at: Option<Index>) -> String {
         let sign = if self.query.is_empty() { "" } else { "&" };
         match at {
             Some(at) => format!("?{}{sign}at={at}", self.query),

@@ -41,7 +41,7 @@ pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response
             high = middle.prev();
         }
     }
-    Ok(see_other(&frame.link_at(Some(low))))
+    Ok(see_other(&frame.current_page_url_at_index(Some(low))))
 }
 
 /// Renders the menu in the header of a live page.
@@ -65,9 +65,9 @@ pub(super) fn bar(frame: &Frame, at: Index) -> Markup {
             }
             (controls(frame))
             span .actions {
-                a #earlier .button href=(frame.link_at(Some(earlier))) { "\u{2190} Previous" }
-                a #later .button href=(frame.link_at(Some(later))) { "Next \u{2192}" }
-                a #back-to-live .button .primary href=(frame.link_at(None)) { "Back to live" }
+                a #earlier .button href=(frame.current_page_url_at_index(Some(earlier))) { "\u{2190} Previous" }
+                a #later .button href=(frame.current_page_url_at_index(Some(later))) { "Next \u{2192}" }
+                a #back-to-live .button .primary href=(frame.current_page_url_at_index(None)) { "Back to live" }
             }
         }
     }

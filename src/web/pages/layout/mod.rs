@@ -100,17 +100,25 @@ async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<R
         return Err(Refusal::not_found(text));
     }
     replica_queries::queue(&call.ctx, Consistency::AtIndex(at), move |machine| {
-        finish(&PageState { machine, rates: None }, machine.wall(), (applied, earliest_index))
+        finish(
+            &PageState { machine, rates: None },
+            machine.applied_wall_time(),
+            (applied, earliest_index),
+        )
     })
     .await
 }
 
 pub(crate) fn error_page(frame: &Frame, refusal: &Refusal) -> Response {
-    error_page_with(frame, refusal, &html! {})
+    error_page_with_remedy(frame, refusal, &html! {})
 }
 
 /// Renders an error page. `remedy` offers the user a way to recover.
-pub(crate) fn error_page_with(frame: &Frame, refusal: &Refusal, remedy: &Markup) -> Response {
+pub(crate) fn error_page_with_remedy(
+    frame: &Frame,
+    refusal: &Refusal,
+    remedy: &Markup,
+) -> Response {
     respond(frame, &error(frame, refusal, remedy), response::status(refusal))
 }
 

@@ -25,7 +25,7 @@ const SEPARATORS: &str = ",;()[]{}<>\"'`=";
 
 /// Failed jobs of one queue with the same cause.
 pub(crate) struct Group<'a> {
-    /// See [`cause`].
+    /// See [`failure_grouping_key`].
     pub(crate) cause: String,
     pub(crate) count: u64,
     pub(crate) newest: &'a Job,
@@ -33,10 +33,13 @@ pub(crate) struct Group<'a> {
 
 /// Groups failed jobs, which must be ordered newest first. The largest group comes first. An array
 /// that follows its elements is not a cause of its own.
-pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
+pub(crate) fn group_failures_by_cause<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
     let mut groups: BTreeMap<(&QueueName, String), (u64, &Job)> = BTreeMap::new();
     for job in jobs.filter(|job| !(job.is_array() && job.ended_while_waiting())) {
-        groups.entry((&job.queue, cause(job).unwrap_or_default())).or_insert((0, job)).0 += 1;
+        groups
+            .entry((&job.queue, failure_grouping_key(job).unwrap_or_default()))
+            .or_insert((0, job))
+            .0 += 1;
     }
     let group = |((_, cause), (count, newest))| Group { cause, count, newest };
     let mut groups: Vec<Group<'a>> = groups.into_iter().map(group).collect();
@@ -51,10 +54,11 @@ pub(crate) fn summary(job: &Job) -> Option<String> {
     let output = if EXITED_WITH.trimmed().is_in(error) { output } else { &[] };
     let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
     let tail = readable(tail, Colours::Dropped);
-    let line = lines(&tail).rfind(|line| phrases::failed_step(line).is_none()).or_else(|| {
-        // A Python traceback ends with its exception.
-        if TRACEBACK.is_in(error) { lines(error).next_back() } else { lines(error).next() }
-    });
+    let line =
+        lines(&tail).rfind(|line| phrases::parse_failed_step_name(line).is_none()).or_else(|| {
+            // A Python traceback ends with its exception.
+            if TRACEBACK.is_in(error) { lines(error).next_back() } else { lines(error).next() }
+        });
     let line = line.unwrap_or("no error message");
     let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
     Some(if start.len() < line.len() { format!("{start}\u{2026}") } else { start })
@@ -84,7 +88,11 @@ pub(crate) fn failed_step(job: &Job) -> Option<String> {
     let (_, output) = error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
     let kept = job.kept_output().and_then(|kept| kept.read());
     let output = kept.as_ref().map_or(output, |bytes| &**bytes);
-    String::from_utf8_lossy(output).lines().rev().find_map(phrases::failed_step).map(String::from)
+    String::from_utf8_lossy(output)
+        .lines()
+        .rev()
+        .find_map(phrases::parse_failed_step_name)
+        .map(String::from)
 }
 
 fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
@@ -92,7 +100,7 @@ fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
 }
 
 /// Returns what a failure has in common with similar ones: its task and its [`failure_pattern`].
-pub(crate) fn cause(job: &Job) -> Option<String> {
+pub(crate) fn failure_grouping_key(job: &Job) -> Option<String> {
     let pattern = failure_pattern(job)?;
     Some(task_name(job.options()).map(|task| format!("{task}: {pattern}")).unwrap_or(pattern))
 }

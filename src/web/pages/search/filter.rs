@@ -28,7 +28,7 @@ pub(crate) struct Terms(Vec<(&'static str, String)>);
 
 impl Terms {
     /// Copies parameters from a query, without consuming them.
-    pub(crate) fn peek(query: &Query, names: &[&'static str]) -> Self {
+    pub(crate) fn copy_from_query(query: &Query, names: &[&'static str]) -> Self {
         let mut query = query.clone();
         let pairs = |&name: &&'static str| query.all(name).into_iter().map(move |it| (name, it));
         Self(names.iter().flat_map(pairs).collect())
@@ -77,7 +77,7 @@ pub(crate) struct JobFilter {
     pub(crate) state: Option<State>,
     pub(crate) terms: Terms,
     text: Option<SearchText>,
-    /// See [`failure::cause`].
+    /// See [`failure::failure_grouping_key`].
     cause: Option<String>,
 }
 
@@ -89,7 +89,7 @@ impl From<Filter> for JobFilter {
 
 impl JobFilter {
     pub(crate) fn parse(query: &mut Query, zone: &Zone) -> Result<Self, Refusal> {
-        let terms = Terms::peek(query, &FILTER_NAMES);
+        let terms = Terms::copy_from_query(query, &FILTER_NAMES);
         let state = query.by("status", parse_state)?;
         let status = state.map(|state| state.map_or(Status::Pending, State::status));
         let text = query
@@ -102,18 +102,18 @@ impl JobFilter {
     }
 
     /// Returns whether the filter has no terms except a status and a queue.
-    pub(crate) fn is_countable(&self) -> bool {
+    pub(crate) fn has_only_status_and_queue(&self) -> bool {
         self.terms.without("status").without("queue").is_empty()
     }
 
     /// Returns whether a job in `state` can match.
-    pub(crate) fn admits(&self, state: State) -> bool {
+    pub(crate) fn can_match_state(&self, state: State) -> bool {
         self.base.status.is_none_or(|status| state.status() == status)
             && self.state.is_none_or(|wanted| state == wanted)
     }
 
     /// Returns the terms with absolute times, because `10m` will mean another time later.
-    pub(crate) fn absolute_terms(&self) -> Terms {
+    pub(crate) fn terms_with_absolute_times(&self) -> Terms {
         let mut terms = self.terms.clone();
         for (name, time) in [("since", self.base.since), ("until", self.base.until)] {
             if let Some(time) = time {
@@ -170,7 +170,9 @@ impl JobFilter {
     }
 
     fn matches_in_any_state(&self, job: &Job) -> bool {
-        self.cause.as_ref().is_none_or(|cause| failure::cause(job).as_ref() == Some(cause))
+        self.cause
+            .as_ref()
+            .is_none_or(|cause| failure::failure_grouping_key(job).as_ref() == Some(cause))
             && self.text.as_ref().is_none_or(|text| text.occurs_in(job))
     }
 }

@@ -25,7 +25,8 @@ pub(crate) struct Node<'a> {
 
 /// Returns the nodes by ascending row. `origin` is the job whose workflow was asked for.
 pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<Node<'a>> {
-    let stages = graph.stages.iter().enumerate().filter(|(_, stage)| !stage.repeats_elements());
+    let stages =
+        graph.stages.iter().enumerate().filter(|(_, stage)| !stage.has_only_redundant_arrays());
     let stages: Vec<Numbered<'a>> = stages.collect();
     let levels: Vec<_> = stages.chunk_by(|one, other| one.1.depth == other.1.depth).collect();
     let levels: Vec<_> = levels.iter().zip(shown_levels(graph, &levels, origin)).collect();
@@ -39,7 +40,8 @@ pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<No
             let inputs = group.iter().flat_map(|(_, stage)| &stage.after);
             // A job that waits for an array follows that array's elements.
             let inputs = inputs.flat_map(|at| {
-                let arrays = graph.stages.get(*at).filter(|stage| stage.repeats_elements());
+                let arrays =
+                    graph.stages.get(*at).filter(|stage| stage.has_only_redundant_arrays());
                 arrays.into_iter().flat_map(|stage| &stage.after).chain([at])
             });
             let after = inputs.filter_map(|at| *node_of.get(*at)?).collect_set();

@@ -24,7 +24,7 @@ pub(crate) type Tally<'a> = (u64, &'a Job);
 pub(crate) struct Stalled<'a> {
     /// The jobs that workers keep declining, by task.
     pub(crate) declined: BTreeMap<&'a str, Tally<'a>>,
-    /// See [`awaits_retry`].
+    /// See [`is_blocked_by_failed_input`].
     pub(crate) blocked: Option<Tally<'a>>,
     /// The counts are lower bounds.
     pub(crate) is_partial: bool,
@@ -39,9 +39,9 @@ impl<'a> Stalled<'a> {
         }
         let filter = Filter { status: Some(Status::Pending), ..Filter::default() };
         let rest = scan(machine, &filter, Budget::PAGE, |job| {
-            if is_declined(job) {
+            if is_repeatedly_declined(job) {
                 found.declined.entry(job.stage_name()).or_insert((0, job)).0 += 1;
-            } else if awaits_retry(machine, job) {
+            } else if is_blocked_by_failed_input(machine, job) {
                 found.blocked.get_or_insert((0, job)).0 += 1;
             }
             (held, wanted) = (held.saturating_sub(job.is_held().into()), wanted.saturating_sub(1));
@@ -55,14 +55,14 @@ impl<'a> Stalled<'a> {
     }
 }
 
-fn is_declined(job: &Job) -> bool {
+fn is_repeatedly_declined(job: &Job) -> bool {
     let extra = job.extra.as_ref().filter(|extra| extra.put_off >= DECLINES_MIN);
     let last = extra.and_then(|extra| extra.past.back());
     last.is_some_and(|last| phrases::is_declined(&last.error))
 }
 
 /// Returns whether a pending job waits for an input that has failed or was cancelled.
-pub(crate) fn awaits_retry(machine: &Machine, job: &Job) -> bool {
+pub(crate) fn is_blocked_by_failed_input(machine: &Machine, job: &Job) -> bool {
     let after = job.options().after.as_slice().iter().enumerate();
     let awaited = after.filter(|(bit, _)| job.waits() >> bit & 1 == 1);
     let mut awaited = awaited.filter_map(|(_, id)| machine.job(*id));

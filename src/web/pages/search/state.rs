@@ -63,18 +63,18 @@ impl State {
 
     /// Returns the name in URLs and in the style sheet.
     pub(crate) fn name(self) -> &'static str {
-        self.texts().0
+        self.name_label_and_description().0
     }
 
     pub(crate) fn label(self) -> &'static str {
-        self.texts().1
+        self.name_label_and_description().1
     }
 
     pub(crate) fn description(self) -> &'static str {
-        self.texts().2
+        self.name_label_and_description().2
     }
 
-    fn texts(self) -> (&'static str, &'static str, &'static str) {
+    fn name_label_and_description(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
             Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
@@ -128,7 +128,7 @@ impl<'a> StateCounts<'a> {
                 counts.scheduled += u64::from(state == State::Scheduled);
                 counts.retrying += u64::from(state == State::Retrying);
                 counts.blocked += u64::from(state == State::Blocked);
-                let is_done = counts.unclassified() == 0;
+                let is_done = counts.unscanned_pending_count() == 0;
                 if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
         }
@@ -136,12 +136,12 @@ impl<'a> StateCounts<'a> {
     }
 
     /// Returns how many scheduled, retrying or blocked jobs the scan did not reach.
-    pub(crate) fn unclassified(&self) -> u64 {
+    pub(crate) fn unscanned_pending_count(&self) -> u64 {
         self.held.saturating_sub(self.scheduled + self.retrying + self.blocked)
     }
 
     pub(crate) fn count(&self, state: State) -> Count {
-        let scanned = |value| Count { value, is_partial: self.unclassified() > 0 };
+        let scanned = |value| Count { value, is_partial: self.unscanned_pending_count() > 0 };
         let exact = |value| Count { value, is_partial: false };
         let with_status = self.machine.count(state.status(), self.queue);
         match state {
@@ -163,13 +163,13 @@ impl<'a> StateCounts<'a> {
 /// Returns a queue that has jobs or rules.
 pub(crate) fn find_queue<'a>(machine: &'a Machine, name: &QueueName) -> Option<&'a Queue> {
     // The state machine offers only the queues after a name, so start just before this name.
-    let before = name_before(name);
+    let before = preceding_queue_name(name);
     let mut rest = machine.queues_after(before.as_ref());
     rest.find(|(other, _)| *other >= name).filter(|(other, _)| *other == name).map(|(_, it)| it)
 }
 
 /// Returns a name that sorts just before `name`, or `None` for the first possible name.
-fn name_before(name: &QueueName) -> Option<QueueName> {
+fn preceding_queue_name(name: &QueueName) -> Option<QueueName> {
     let mut text = name.as_str().to_owned();
     let last = text.pop()?;
     let lower = ('-'..last).rev().find_map(|c| QueueName::new(&format!("{text}{c}z")).ok());
@@ -195,8 +195,8 @@ mod tests {
     fn queue_lookup_cursor_sorts_before_the_name() {
         for name in ["mail", "a", "a-", "a.", "a0", "aA", "a_", "--", &"z".repeat(64)] {
             let name = QueueName::new(name).unwrap();
-            assert!(name_before(&name).unwrap() < name, "{name}");
+            assert!(preceding_queue_name(&name).unwrap() < name, "{name}");
         }
-        assert_eq!(name_before(&QueueName::new("-").unwrap()), None);
+        assert_eq!(preceding_queue_name(&QueueName::new("-").unwrap()), None);
     }
 }

@@ -10,7 +10,8 @@ const JSON_PUNCTUATION: [char; 6] = ['{', '}', '[', ']', ':', ','];
 #[derive(Clone, Debug)]
 pub(super) struct SearchText {
     exact: Text,
-    /// The text in [`compact`] form, if it may be part of a payload that a page has indented.
+    /// The text in [`strip_json_whitespace`] form, if it may be part of a payload that a page has
+    /// indented.
     json: Option<Text>,
     /// The text may be part of a command that a page has quoted.
     has_quote: bool,
@@ -18,7 +19,7 @@ pub(super) struct SearchText {
 
 impl SearchText {
     pub(super) fn new(text: &str) -> Self {
-        let json = text.contains(JSON_PUNCTUATION).then(|| Text::new(&compact(text)));
+        let json = text.contains(JSON_PUNCTUATION).then(|| Text::new(&strip_json_whitespace(text)));
         Self { exact: Text::new(text), json, has_quote: text.contains('\'') }
     }
 
@@ -42,7 +43,9 @@ impl SearchText {
                 self.exact.is_in_words(body)
                     || self.has_quote && self.exact.is_in_payload(quoted().as_bytes())
             }
-            (Kind::Payload, Some(json)) => json.is_in_payload(compact(text()).as_bytes()),
+            (Kind::Payload, Some(json)) => {
+                json.is_in_payload(strip_json_whitespace(text()).as_bytes())
+            }
             (Kind::Payload, None) => self.exact.is_in_payload(body),
         }
     }
@@ -50,7 +53,7 @@ impl SearchText {
 
 /// Removes the white space at both ends and around JSON's punctuation. A fragment does not show
 /// where its strings start, so this also applies inside strings.
-fn compact(text: &str) -> String {
+fn strip_json_whitespace(text: &str) -> String {
     let mut compact = String::with_capacity(text.len());
     for part in text.split_inclusive(JSON_PUNCTUATION) {
         let value = part.trim_end_matches(JSON_PUNCTUATION);

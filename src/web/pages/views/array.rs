@@ -62,7 +62,7 @@ pub(super) fn content(
             div {
                 (details(frame, job, size))
                 @let example = job_edit::representative_job(seen.machine, job);
-                (options::section(frame, &without_element_keys(example), &path, reveals_env))
+                (options::section(frame, &shared_element_options(example), &path, reveals_env))
             }
         }
         (Equivalent::new(&format!("show {}", job.id), &path).render(frame))
@@ -71,7 +71,7 @@ pub(super) fn content(
 }
 
 /// Returns the options that an element shares with the others.
-fn without_element_keys(element: &Job) -> Options {
+fn shared_element_options(element: &Job) -> Options {
     let options = element.options();
     let meta = options.meta.iter().filter(|(key, _)| *key != INDEX).collect();
     Options { meta, ..options.clone() }

@@ -25,7 +25,7 @@ use crate::wire::message::Refusal;
 const RUNS_SHOWN: usize = 15;
 
 pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Refusal> {
-    let reveals_env = options::reveals_env(&mut call.query)?;
+    let reveals_env = options::parse_reveal_env_param(&mut call.query)?;
     render_page(call, Tab::Crons, move |seen, frame| {
         let (cron, path) = (find(seen, &name)?, cron_path(&name));
         let job_options = cron.new.options.as_deref().unwrap_or(Options::NONE);

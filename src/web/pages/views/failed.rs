@@ -50,7 +50,9 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
 /// Renders the groups of similar failures, in one queue or in all.
 pub(super) fn by_cause(seen: &PageState<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
     let newest = seen.machine.failures().take(GROUPED_MAX).map(|job| &**job);
-    let groups = failure::groups(newest.filter(|job| queue.is_none_or(|it| job.queue == *it)));
+    let groups = failure::group_failures_by_cause(
+        newest.filter(|job| queue.is_none_or(|it| job.queue == *it)),
+    );
     let is_complete = seen.machine.counts().failed <= GROUPED_MAX as u64;
     html! {
         section #causes {

@@ -74,9 +74,9 @@ pub(super) fn node_findings(findings: &[health::Finding]) -> Vec<Finding> {
 }
 
 /// Returns the problems of queues, jobs and crons.
-pub(super) fn work_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
+pub(super) fn queue_job_and_cron_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
     let mut found = cron_findings(seen, frame);
-    found.extend(detached_findings(seen, frame));
+    found.extend(unreachable_worker_findings(seen, frame));
     let mut queues = seen.machine.queues();
     for (name, queue) in queues.by_ref().take(QUEUES_MAX) {
         let pending = queue.counts.pending();
@@ -103,7 +103,10 @@ pub(super) fn work_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding>
 }
 
 /// Reports the workers that are out of contact while their attempts' leases last.
-fn detached_findings(seen: &PageState<'_>, frame: &Frame) -> impl Iterator<Item = Finding> {
+fn unreachable_worker_findings(
+    seen: &PageState<'_>,
+    frame: &Frame,
+) -> impl Iterator<Item = Finding> {
     detached_counts(seen.machine.lease_views()).into_iter().map(|(worker, attempts)| {
         warning(html! {
             span {
@@ -148,7 +151,7 @@ fn stuck_job_finding(
     Some(problem(html! {
         span {
             "The next job in queue " (to_queue(frame, queue)) " cannot start. "
-            (wait_reasons::sentence(frame, &why, reason))
+            (wait_reasons::render_reason_sentence(frame, &why, reason))
         }
         a .button .small href=(job_url(frame, id)) { "View job" }
     }))
@@ -203,7 +206,9 @@ fn stalled_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
 fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
     let since = Millis(frame.now.0.saturating_sub(RECENT_MS));
     let newest = seen.machine.failures().take(FAILURES_MAX).map(|job| &**job);
-    let groups = failure::groups(newest.take_while(|job| failure::finished_at(job) >= since));
+    let groups = failure::group_failures_by_cause(
+        newest.take_while(|job| failure::finished_at(job) >= since),
+    );
     let total: u64 = groups.iter().map(|group| group.count).sum();
     // A job that failed because of an input does not have the real error.
     let ran = |group: &failure::Group<'_>| !group.newest.ended_while_waiting();

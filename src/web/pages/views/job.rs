@@ -21,7 +21,7 @@ use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Index, JobId, Millis};
 use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::{State, awaits_retry};
+use crate::web::pages::search::{State, is_blocked_by_failed_input};
 use crate::web::pages::views::job_output::{self, LiveOutput};
 use crate::web::pages::views::{array, job_checkpoints, job_edit, job_relations, wait_reasons};
 use crate::web::pages::widgets::buttons::{
@@ -41,7 +41,7 @@ use crate::wire::message::Refusal;
 use crate::wire::reads::Consistency;
 
 pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
-    let reveals_env = options::reveals_env(&mut call.query)?;
+    let reveals_env = options::parse_reveal_env_param(&mut call.query)?;
     let status =
         replica_queries::look(&call.ctx, move |look| Some(look.machine.job(id)?.status)).await?;
     let is_running = call.query.peek("at").is_none() && status == Some(Status::Running);
@@ -90,7 +90,7 @@ fn content(
     let body_url = frame.link(&format!("{path}/body"));
     let is_detached = seen.machine.leases().detachment(job.id).is_some();
     let is_in_workflow = seen.machine.is_in_workflow(job);
-    let is_stalled = awaits_retry(seen.machine, job);
+    let is_stalled = is_blocked_by_failed_input(seen.machine, job);
     let cause =
         (is_stalled || job.ended_while_waiting()).then(|| seen.machine.failed_input(job)).flatten();
     let has_only_inputs = body::has_no_argument(job) && body::describe_input(job).is_some();
@@ -109,8 +109,8 @@ fn content(
                     (failure_box::for_other_job(frame, cause, "An earlier job did not complete"))
                 }
                 (failure_box::for_job(frame, job))
-                @if seen.machine.has_stale_work(job) { (stale_notice(job)) }
-                (cron_hint(seen, frame, job))
+                @if seen.machine.has_stale_work(job) { (stale_result_notice(job)) }
+                (link_failed_run_to_cron(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
                         (meter(progress.percent.into(), 100, "Progress"))
@@ -120,7 +120,7 @@ fn content(
                 (wait_reasons::section(seen, frame, job))
                 (job_output::section(frame, job, live, is_detached))
                 (job_checkpoints::section(frame, job.id, &checkpoints))
-                (job_relations::input_note(frame, job))
+                (job_relations::argument_source_note(frame, job))
                 @match job.unpacked() {
                     Some(_) if has_only_inputs => {},
                     Some(whole) => (body::section(&whole, Some(&body_url))),
@@ -143,14 +143,14 @@ fn content(
 fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_duplicate = frame.allows(Right::Submit)
-        && (job.kind == Kind::Payload || frame.allows_commands())
+        && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
         && body::describe_input(job).is_none();
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
                 @let is_likely = operation == Operation::RunNow || !is_in_workflow;
                 @let button = if is_likely { primary_button } else { button };
-                @if operation.applies_to(state) && !seen.machine.needs_restart(job) {
+                @if operation.applies_to(state) && !seen.machine.has_stale_checkpoints(job) {
                     (button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
@@ -190,7 +190,7 @@ fn workflow_link(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
     }
 }
 
-fn stale_notice(job: &Job) -> Markup {
+fn stale_result_notice(job: &Job) -> Markup {
     html! {
         p #stale .notice {
             "An input ran again after this job had started, so "
@@ -201,7 +201,7 @@ fn stale_notice(job: &Job) -> Markup {
 }
 
 /// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
-fn cron_hint(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn link_failed_run_to_cron(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(cron) = &job.options().cron else { return html! {} };
     let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
     html! {

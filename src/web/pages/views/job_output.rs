@@ -73,7 +73,7 @@ pub(super) fn section(
 ) -> Markup {
     let is_task = job.kind == Kind::Payload && body::task_name(job.options()).is_some();
     let has_result = is_task && job.status == Status::Completed;
-    if let Some(view) = has_result.then(|| job.with_output(job.view_here(false))).flatten() {
+    if let Some(view) = has_result.then(|| job.add_output_to_view(job.view_here(false))).flatten() {
         let url = format!("{}api/v1/jobs/{}/result?partial=true", frame.root_path, job.id);
         let url = frame.is_live().then_some(url.as_str());
         let log = view.layout.only(Stream::Stderr, &view.output);

@@ -14,7 +14,7 @@ use crate::web::pages::widgets::links::job_url;
 const DEPENDENTS_MAX: usize = 50;
 
 /// Says where the argument of a task in a chain or fan-in comes from.
-pub(super) fn input_note(frame: &Frame, job: &Job) -> Markup {
+pub(super) fn argument_source_note(frame: &Frame, job: &Job) -> Markup {
     let url = match (job.members(), job.options().after.as_slice()) {
         (Some(_), _) => frame.link(&format!("batches/{}", job.id)),
         (None, [only]) => job_url(frame, *only),

@@ -7,7 +7,9 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::types::JobId;
 use crate::web::pages::actions::{Operation, required_right};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, error_page_with, render_page};
+use crate::web::pages::layout::{
+    Content, Frame, PageState, Tab, error_page_with_remedy, render_page,
+};
 use crate::web::pages::search::{Count, FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::Equivalent;
@@ -32,7 +34,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     if let Some(text) = call.query.text("find")? {
         return redirect_search(&mut call, text.trim()).await;
     }
-    let (frame, terms) = (Frame::new(&call), Terms::peek(&call.query, &FILTER_NAMES));
+    let (frame, terms) = (Frame::new(&call), Terms::copy_from_query(&call.query, &FILTER_NAMES));
     match JobFilter::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
             render_page(call, Tab::Jobs, move |seen, frame| {
@@ -43,7 +45,9 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
             })
             .await
         }
-        Err(refusal) => Ok(error_page_with(&frame, &refusal, &filter_form(&frame, &terms, true))),
+        Err(refusal) => {
+            Ok(error_page_with_remedy(&frame, &refusal, &filter_form(&frame, &terms, true)))
+        }
     }
 }
 
@@ -66,7 +70,7 @@ fn search_terms(typed: &str) -> Terms {
     let (mut terms, mut text) = (Terms::default(), Vec::new());
     let mut rest = typed.trim_start();
     while !rest.is_empty() {
-        let (name, value, after) = leading_filter(rest).unwrap_or_else(|| {
+        let (name, value, after) = split_leading_filter_term(rest).unwrap_or_else(|| {
             let (word, after) = first_word(rest);
             ("text", word, after)
         });
@@ -81,7 +85,7 @@ fn search_terms(typed: &str) -> Terms {
 }
 
 /// Splits `name:value` or `name:"a value"` off the start of `text`, and also returns the rest.
-fn leading_filter(text: &str) -> Option<(&'static str, &str, &str)> {
+fn split_leading_filter_term(text: &str) -> Option<(&'static str, &str, &str)> {
     let (name, rest) = text.split_once(':')?;
     let name = FILTER_NAMES.into_iter().chain(["task"]).find(|it| it.eq_ignore_ascii_case(name))?;
     let quoted = rest.strip_prefix('"').and_then(|rest| rest.split_once('"'));
@@ -95,7 +99,7 @@ fn first_word(text: &str) -> (&str, &str) {
 
 fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
     let queue = filter.base.queue.as_ref();
-    let counts = filter.is_countable().then(|| StateCounts::new(seen.machine, queue));
+    let counts = filter.has_only_status_and_queue().then(|| StateCounts::new(seen.machine, queue));
     let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
     let found = filter.page(seen.machine, total);
@@ -118,7 +122,7 @@ fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
             }
         }
         (tabs(frame, filter, all, &by_state))
-        @if let Some(counts) = &counts { (states::partial_note(counts)) }
+        @if let Some(counts) = &counts { (states::incomplete_counts_note(counts)) }
         @else if all.is_partial {
             p #partial-counts .note {
                 "Counts with + are partial, because not all jobs were examined."
@@ -221,7 +225,9 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
     }
     let is_offered = |operation: &Operation| {
         frame.allows(required_right(operation.action()))
-            && State::ALL.into_iter().any(|it| filter.admits(it) && operation.applies_to(it))
+            && State::ALL
+                .into_iter()
+                .any(|it| filter.can_match_state(it) && operation.applies_to(it))
     };
     let operations: Vec<Operation> = Operation::BULK.into_iter().filter(is_offered).collect();
     if operations.is_empty() {
@@ -260,7 +266,7 @@ fn bulk_actions(frame: &Frame, filter: &JobFilter, operations: &[Operation]) -> 
                 span .unselected .dim { "Select jobs, or filter to act on all matches" }
             } @else {
                 span .unselected {
-                    input type="hidden" name="filter" value=(filter.absolute_terms().query());
+                    input type="hidden" name="filter" value=(filter.terms_with_absolute_times().query());
                     input type="hidden" name="entry" value=(frame.applied);
                     span .dim { "All matching" }
                     @for &operation in operations { (button("all", operation)) }
@@ -290,7 +296,7 @@ fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
 }
 
 fn equivalent_commands(frame: &Frame, filter: &JobFilter) -> Markup {
-    let mut terms = filter.absolute_terms().without("cause");
+    let mut terms = filter.terms_with_absolute_times().without("cause");
     if let Some(status) = filter.base.status {
         terms = terms.with("status", status.as_str());
     }

@@ -13,7 +13,7 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Index, JobId, QueueName};
-use crate::web::pages::layout::{Content, Frame, Tab, error_page_with, render_page};
+use crate::web::pages::layout::{Content, Frame, Tab, error_page_with_remedy, render_page};
 use crate::web::pages::search::Terms;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
 use crate::web::pages::widgets::display::{badge, capitalize};
@@ -50,13 +50,13 @@ enum Keep {
 }
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
-    let terms = Terms::peek(&call.query, &["queue", "job"]);
+    let terms = Terms::copy_from_query(&call.query, &["queue", "job"]);
     let (queue, job): (Option<QueueName>, Option<JobId>) =
         match call.query.get("queue").and_then(|queue| Ok((queue, call.query.get("job")?))) {
             Ok(filter) => filter,
             Err(refusal) => {
                 let frame = Frame::new(&call);
-                return Ok(error_page_with(&frame, &refusal, &filter_form(&frame, &terms)));
+                return Ok(error_page_with_remedy(&frame, &refusal, &filter_form(&frame, &terms)));
             }
         };
     let from: Option<Position> = call.query.get("from")?;

@@ -42,7 +42,7 @@ pub(crate) async fn page(
         if frame.is_live() {
             findings.extend(health::node_findings(&of_nodes).into_iter().chain(expiring));
         }
-        findings.extend(health::work_findings(seen, frame));
+        findings.extend(health::queue_job_and_cron_findings(seen, frame));
         let body = html! {
             h1 .sr { "Overview" }
             (health_summary(seen, frame, (&status, is_in_sync), &findings))

@@ -14,7 +14,7 @@ use crate::web::pages::search::{JobFilter, StateCounts, Terms};
 use crate::web::pages::views::{failed, health, queue_groups, queue_limits};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::links::{breadcrumb, list_url};
-use crate::web::pages::widgets::queue_table::{pause_or_resume, rule_badges};
+use crate::web::pages::widgets::queue_table::{pause_or_resume_button, rule_badges};
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -38,7 +38,7 @@ pub(crate) async fn page(
                 h1 { (name) }
                 span { (rule_badges(&rules)) }
                 div .actions {
-                    (pause_or_resume(frame, &name, &rules))
+                    (pause_or_resume_button(frame, &name, &rules))
                     @if rules.draining_ms.is_none() {
                         (confirm_button(frame, "Drain", "drain", &[("queue", name.as_str())]))
                     }

@@ -33,7 +33,7 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    fn activity(&self) -> u64 {
+    fn event_and_active_job_count(&self) -> u64 {
         let events = self.events.map_or(0, |it| it.submitted + it.completed + it.failed);
         events + self.stored.counts.pending + self.stored.counts.running
     }
@@ -64,9 +64,10 @@ fn busiest_tasks<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<T
         let events = rates.is_some().then_some(events);
         Task { name, stored: machine.stored_jobs_of(name), series, events }
     });
-    let mut tasks: Vec<Task<'a>> =
-        all.filter(|task| task.stored.counts.total() > 0 || task.activity() > 0).collect();
-    collections::sort_by_key(&mut tasks, |task| Reverse(task.activity()));
+    let mut tasks: Vec<Task<'a>> = all
+        .filter(|task| task.stored.counts.total() > 0 || task.event_and_active_job_count() > 0)
+        .collect();
+    collections::sort_by_key(&mut tasks, |task| Reverse(task.event_and_active_job_count()));
     tasks
 }
 
@@ -143,7 +144,8 @@ fn row(frame: &Frame, task: &Task<'_>, period: Period) -> Markup {
     let TaskEvents { submitted, completed, failed, failed_waiting } = events.unwrap_or_default();
     let failed_alone = failed - failed_waiting;
     let finished = failed_alone + completed;
-    let duration_ms = |percent: usize| series?.duration_ms(period.start(frame.now), percent);
+    let duration_ms =
+        |percent: usize| series?.duration_percentile_ms(period.start(frame.now), percent);
     html! {
         tr data-key=(name) {
             td .main {
@@ -194,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rare_events_are_not_rounded_away() {
+    fn ratio_is_never_rounded_to_0_or_100_percent() {
         let shown = [0, 1, 2500, 99_999, 100_000].map(|failed| ratio(failed * 100, 100_000));
         assert_eq!(shown, ["0", "<0.1", "2.5", "99.9", "100"]);
     }

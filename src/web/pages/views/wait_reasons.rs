@@ -41,8 +41,8 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup 
                     li .holds[reason.holds()] .neutral[!reason.holds()] {
                         span {
                             @if let worded_reason!(text) = reason {
-                                (with_links(seen, frame, job, text))
-                            } @else { (sentence(frame, &why, reason)) }
+                                (linkify_job_ids(seen, frame, job, text))
+                            } @else { (render_reason_sentence(frame, &why, reason)) }
                         }
                         (remedy(seen, frame, job, reason))
                     }
@@ -53,7 +53,7 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup 
 }
 
 /// Turns the ids of other jobs in a reason's text into links.
-fn with_links(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
+fn linkify_job_ids(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
     let is_other_job = |id: &JobId| *id != job.id && seen.machine.job(*id).is_some();
     html! { @for part in text.split_inclusive(' ') {
         @let word = part.trim_end_matches([' ', ',', '.']);
@@ -65,7 +65,11 @@ fn with_links(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -> Mar
 
 /// Like [`DetailedExplanation::sentence`], but with links and clock times.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
-pub(super) fn sentence(frame: &Frame, why: &DetailedExplanation, reason: &JobReason) -> Markup {
+pub(super) fn render_reason_sentence(
+    frame: &Frame,
+    why: &DetailedExplanation,
+    reason: &JobReason,
+) -> Markup {
     match reason {
         JobReason::Delayed { until_ms } => {
             html! { "Scheduled for " (frame.time_with_age(*until_ms)) "." }
@@ -83,7 +87,7 @@ pub(super) fn sentence(frame: &Frame, why: &DetailedExplanation, reason: &JobRea
             "Waiting for job " (to_job(frame, *job))
             " (" (status.map_or("finished", Status::as_str)) ")"
             @if *more > 0 { " and " (format_count(*more, "other job", "other jobs")) } "."
-            @if reason.needs_retry() { " Retry that job to continue." }
+            @if reason.awaits_retry_of_other_job() { " Retry that job to continue." }
         },
         JobReason::Batch { open, submitted, is_closed } => html! {
             "Waiting for " a href=(frame.link(&format!("batches/{}", why.id))) { "its batch" } ": "
@@ -113,7 +117,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
         JobReason::Batch { is_closed: false, .. } => {
             confirm_button(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
-        JobReason::Closed { .. } => resume_workers(seen, frame, job),
+        JobReason::Closed { .. } => resume_worker_buttons(seen, frame, job),
         JobReason::OutOfContact { .. } => html! {
             @if let Some(lease) = seen.machine.lease_of(job.id) {
                 @let target = [("worker", lease.worker.as_str())];
@@ -121,7 +125,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
             }
         },
         JobReason::GroupHeld { .. } => html! {
-            @if let Some(target) = seen.machine.job_to_end_hold(job) {
+            @if let Some(target) = seen.machine.suggested_run_now_job(job) {
                 (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))
             }
         },
@@ -141,7 +145,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
 }
 
 /// Renders resume buttons for suitable workers that are not accepting jobs.
-fn resume_workers(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn resume_worker_buttons(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let workers = seen.machine.workers().filter(|worker| {
         worker.state == WorkerState::Live
             && worker.intake != Intake::Open

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use crate::collections;
 use crate::format::lease::detached_counts;
-use crate::format::resources::format_free;
+use crate::format::resources::format_free_resources;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
 use crate::jobs::resources::Selection;
@@ -37,7 +37,7 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
     let has_resources = seen.machine.allocations().offers().next().is_some();
     let free = |worker: &Worker| {
         let own = seen.machine.worker_resources(&worker.id);
-        has_resources.then(|| own.as_ref().map(format_free).unwrap_or_default())
+        has_resources.then(|| own.as_ref().map(format_free_resources).unwrap_or_default())
     };
     html! {
         div .title {
@@ -60,7 +60,7 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
                 @let running = seen.machine.occupied_slots(worker).into();
-                @let selection = seen.machine.selection_of(&worker.id);
+                @let selection = seen.machine.worker_job_selection(&worker.id);
                 (row(frame, worker, running, detached, free(worker), &selection))
             } }
         } } }

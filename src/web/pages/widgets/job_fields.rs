@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use crate::format::display::command_line;
-use crate::format::job_options::{JobOptions, json_for_copy};
+use crate::format::job_options::{JobOptions, options_json_for_job_copy};
 use crate::format::{input_limits, new_job};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
@@ -54,9 +54,9 @@ fn editable_body(body: &Body) -> (&'static str, String) {
 }
 
 pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
-    let blank = if frame.allows_commands() { "command" } else { "payload" };
+    let blank = if frame.may_submit_command_jobs() { "command" } else { "payload" };
     let (kind, text) = template.map_or((blank, String::new()), |it| editable_body(it.body));
-    let mut options = template.map(|it| json_for_copy(it.options)).unwrap_or_default();
+    let mut options = template.map(|it| options_json_for_job_copy(it.options)).unwrap_or_default();
     options.extend(template.map(|it| ("queue".to_owned(), it.queue.as_str().into())));
     let values = FIELDS.map(|(key, ..)| {
         options.remove(key).map(|it| it.as_str().map_or_else(|| it.to_string(), String::from))
@@ -72,7 +72,7 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
     html! {
         fieldset .choices {
             legend { "Type" }
-            @if frame.allows_commands() { (choice("command", "Shell command, run by a node")) }
+            @if frame.may_submit_command_jobs() { (choice("command", "Shell command, run by a node")) }
             (choice("payload", "Payload, for your own worker"))
             @if kind == "base64" { (choice("base64", "Payload in Base64")) }
         }
@@ -116,9 +116,13 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
 /// Reads the fields. If the text was not edited, the job gets exactly the `original` body.
 pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob, Refusal> {
     let mut options: Map<String, Value> = match form.text("options")? {
-        Some(json) if !json.trim().is_empty() => input_limits::check_tree(json.as_bytes())
-            .and_then(|()| serde_json::from_str(&json).map_err(|error| error.to_string()))
-            .map_err(|error| Refusal::invalid(format!("invalid JSON under Advanced: {error}")))?,
+        Some(json) if !json.trim().is_empty() => {
+            input_limits::check_json_tree_limits(json.as_bytes())
+                .and_then(|()| serde_json::from_str(&json).map_err(|error| error.to_string()))
+                .map_err(|error| {
+                    Refusal::invalid(format!("invalid JSON under Advanced: {error}"))
+                })?
+        }
         Some(_) | None => Map::new(),
     };
     let mut set = |key: &str, value: Value| match options.insert(key.into(), value) {

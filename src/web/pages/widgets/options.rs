@@ -18,7 +18,7 @@ const SHOWN_ELSEWHERE: [&str; 9] =
     ["after", "batch", "hold", "group", "cron", "slot_ms", "failed_job", "meta", "env"];
 
 /// Returns whether the viewer asked for the values of environment variables.
-pub(crate) fn reveals_env(query: &mut Query) -> Result<bool, Refusal> {
+pub(crate) fn parse_reveal_env_param(query: &mut Query) -> Result<bool, Refusal> {
     let parse = |word: &str| if word == "show" { Ok(()) } else { Err("expected show".into()) };
     Ok(query.by("env", parse)?.is_some())
 }
@@ -35,7 +35,7 @@ pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env:
             section #options .card {
                 h2 { "Options" }
                 dl .facts { @for (name, _, shown) in &rows {
-                    dt { (flag(name)) }
+                    dt { (cli_flag_for_option(name)) }
                     dd { (value(frame, name, shown)) }
                 } }
             }
@@ -79,7 +79,7 @@ fn metadata(frame: &Frame, meta: &Metadata) -> Markup {
     }
 }
 
-fn flag(name: &str) -> String {
+fn cli_flag_for_option(name: &str) -> String {
     match name {
         "delay_ms" => "delay".into(),
         "timeout_ms" => "job-timeout".into(),

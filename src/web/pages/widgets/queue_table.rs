@@ -72,7 +72,7 @@ fn row(seen: &PageState<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> 
             td .end .zero[rate == Some(0)] data-label="jobs/min" {
                 (rate.map(number).unwrap_or_default())
             }
-            td .buttons { (pause_or_resume(frame, name, &rules)) }
+            td .buttons { (pause_or_resume_button(frame, name, &rules)) }
         }
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn rate_text(rate: Rate) -> String {
     format!("{}/{}", rate.count, format_ms(rate.per_ms))
 }
 
-pub(crate) fn pause_or_resume(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
+pub(crate) fn pause_or_resume_button(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
     let is_open = rules.paused_ms.is_none() && rules.draining_ms.is_none();
     let (label, action) = if is_open { ("Pause", "pause") } else { ("Resume", "resume") };
     button(frame, label, action, &[("queue", name.as_str())])

@@ -44,18 +44,18 @@ pub(crate) fn tiles(frame: &Frame, counts: &StateCounts<'_>, queue: Option<&Queu
                 strong { (count) }
             }
         } }
-        (partial_note(counts))
+        (incomplete_counts_note(counts))
     }
 }
 
 /// Explains the counts that are lower bounds, if any.
-pub(crate) fn partial_note(counts: &StateCounts<'_>) -> Markup {
+pub(crate) fn incomplete_counts_note(counts: &StateCounts<'_>) -> Markup {
     html! {
-        @if counts.unclassified() > 0 {
+        @if counts.unscanned_pending_count() > 0 {
             p #partial-counts .note {
                 "Counts with + are partial, because only the newest jobs were examined. "
                 "Scheduled, retrying or blocked jobs not yet counted: "
-                (number(counts.unclassified())) "."
+                (number(counts.unscanned_pending_count())) "."
             }
         }
     }

@@ -93,7 +93,7 @@ fn title(node: &Node<'_>) -> String {
 }
 
 /// Returns the filter for a node's jobs. That of a merged node covers all stages at its depths.
-fn terms(node: &Node<'_>) -> Terms {
+fn job_filter_for_node(node: &Node<'_>) -> Terms {
     let depths = node.stages.iter().map(|stage| stage.depth);
     let (first, last) = (depths.clone().min().unwrap_or(0), depths.max().unwrap_or(0));
     let terms = Terms::default().with("depth", format!("{first}-{last}"));
@@ -102,7 +102,7 @@ fn terms(node: &Node<'_>) -> Terms {
 
 fn card(frame: &Frame, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Markup {
     let all: Vec<&Job> = node.stages.iter().flat_map(|stage| &stage.jobs).copied().collect();
-    let (counts, terms) = (status_counts(&all), terms(node));
+    let (counts, terms) = (status_counts(&all), job_filter_for_node(node));
     let is_small = all.len() <= LISTED_MAX && node.stages.len() == 1;
     let has_failed = |job: &Job| job.status == Status::Failed && !job.ended_while_waiting();
     let listed = all.iter().filter(|job| is_small || has_failed(job));

@@ -4,7 +4,7 @@ use crate::support::harness::{Cluster, until};
 use crate::support::http::get;
 
 #[test]
-fn stall_and_broken_failure_command_are_shown_everywhere() {
+fn stalled_cron_and_failing_on_failure_command_are_reported() {
     let cluster = Cluster::start("cron stall", 1, &["--slots", "2"]);
     cluster.ok(&["queue", "limit", "default", "1"]);
     let add = ["cron", "add", "bk", "@every 1s", "--unique", "bk", "--on-failure"];

@@ -26,7 +26,7 @@ fn paused(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn pause_follows_its_line_or_the_file_is_rejected() {
+fn edited_crontab_line_stays_paused_or_is_rejected_as_ambiguous() {
     let cluster = Cluster::start("cron pause", 1, &[]);
     let first = "0 3 1 1 * ./job purge --days 3;;0 4 1 1 * ./job invoices";
     let twice = "0 3 1 1 * ./job purge;;0 4 1 1 * ./job purge";

@@ -97,7 +97,7 @@ fn csv_rows_and_lines_run_and_an_endless_batch_is_rejected() {
 }
 
 #[test]
-fn lists_describe_each_job() {
+fn list_and_top_show_the_command_of_each_job() {
     let cluster = two_waiting("lists");
     let list = cluster.ok(&["list"]);
     let rows: Vec<Vec<&str>> = list.lines().map(|line| line.split_whitespace().collect()).collect();

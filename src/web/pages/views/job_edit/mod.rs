@@ -10,7 +10,7 @@ use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
-use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, offer_dependents};
+use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, retry_dependents_option};
 use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::short_id;
@@ -35,8 +35,8 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
 
 /// Returns the form's title, if the viewer can correct this job.
 pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
-    let is_allowed =
-        frame.allows(Right::Submit) && (job.kind == Kind::Payload || frame.allows_commands());
+    let is_allowed = frame.allows(Right::Submit)
+        && (job.kind == Kind::Payload || frame.may_submit_command_jobs());
     match job.status {
         Status::Pending => is_allowed.then_some("Edit"),
         Status::Failed | Status::Cancelled => is_allowed.then_some("Edit and retry"),
@@ -97,7 +97,7 @@ fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> 
                 }
             }
             @if job.is_array() && !is_pending {
-                div .wide { (offer_dependents(machine, Operation::Retry, &[job])) }
+                div .wide { (retry_dependents_option(machine, Operation::Retry, &[job])) }
             }
             p .form-error .wide role="alert" {}
             div .wide .actions {

@@ -49,7 +49,7 @@ impl Selection {
         };
         let status = |name: &str| Status::ALL.into_iter().find(|it| it.as_str() == name);
         Ok(Self {
-            terms: Terms::peek(query, &["depth", "stage", "status"]),
+            terms: Terms::copy_from_query(query, &["depth", "stage", "status"]),
             depths: query
                 .by("depth", |it| range(it).ok_or("expected a range such as 0-2".into()))?,
             stage: query.text("stage")?,
@@ -161,7 +161,7 @@ fn actions(frame: &Frame, id: JobId, counts: StatusCounts) -> Markup {
 
 fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
     let end = |job: &&Job| job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
-    let stages = graph.stages.iter().filter(|stage| !stage.repeats_elements()).count();
+    let stages = graph.stages.iter().filter(|stage| !stage.has_only_redundant_arrays()).count();
     let start = graph.jobs.first().map(|job| job.created_ms);
     html! {
         (number(counts.completed)) " of " (format_job_count(counts.total())) " completed in "
