@@ -24,7 +24,7 @@ from raftq._job import _scope
 from support import DEADLINE_S, until
 
 # A stall must not end the wait for a step. The worker scenarios check the real limit.
-_worker.STEP_WAIT_SECONDS_MAX = 3600
+vars(_worker)["_STEP_WAIT_SECONDS_MAX"] = 3600
 
 app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
 user: ContextVar[Optional[str]] = ContextVar("user", default=None)

@@ -88,7 +88,8 @@ class Release(unittest.TestCase):
         notices = (PACKAGE / "THIRD-PARTY-NOTICES").read_bytes()
         for folder in ["share/doc/raftq", "*.dist-info/licenses", "package"]:
             self.assertTrue(only(self.dir, f"{folder}/THIRD-PARTY-NOTICES").read_bytes() == notices)
-        self.assertTrue(only(self.dir, "usr/share/doc/raftq/copyright").read_bytes().endswith(notices))
+        debian_copyright = only(self.dir, "usr/share/doc/raftq/copyright").read_bytes()
+        self.assertTrue(debian_copyright.endswith(notices))
         self.assertIn("libc6 (>= 2.28)", run("dpkg-deb", "--field", deb, "Depends"))
         self.assertEqual(run("dpkg-deb", "--field", deb, "Architecture").strip(), self.debian_arch)
         manifest = json.loads((self.dir / "package/package.json").read_text())

@@ -30,7 +30,7 @@ from ._base import (
     IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
     Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
     RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX,
-    RaftqError, Refused, RetryAfter, STEP_WAIT_SECONDS_MAX,
+    RaftqError, Refused, RetryAfter, _STEP_WAIT_SECONDS_MAX,
     STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
@@ -955,7 +955,7 @@ class Worker:
             elif now >= job._times_out:  # a timeout during the wait has cancelled the handler, which is cleaning up
                 end = job._times_out + job._kill_after
             else:
-                end = min(job._steps_end, self._stop_at + min(job._kill_after / 2, STEP_WAIT_SECONDS_MAX))
+                end = min(job._steps_end, self._stop_at + min(job._kill_after / 2, _STEP_WAIT_SECONDS_MAX))
             if now < end:
                 spared.add(job)
         self._interrupt_all(spared)
