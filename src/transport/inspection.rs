@@ -10,7 +10,7 @@ use crate::tasks::block_on;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::expiry::Expiry;
-use crate::transport::tls::inspect;
+use crate::transport::tls::fetch_certificate_expiry;
 
 /// Returns `None` if the node does not use TLS or does not respond within `limit`.
 pub(crate) async fn fetch_node_cert_expiry(
@@ -18,7 +18,7 @@ pub(crate) async fn fetch_node_cert_expiry(
     addr: &str,
     limit: Duration,
 ) -> Option<Expiry> {
-    let attempt = async |at| inspect(TcpStream::connect(at).await?).await;
+    let attempt = async |at| fetch_certificate_expiry(TcpStream::connect(at).await?).await;
     timeout(limit, reach(names, addr, limit, attempt)).await.ok()?.ok()
 }
 

@@ -21,7 +21,7 @@ impl Session {
         match *self {}
     }
 
-    pub(in crate::transport) fn put_back(&self, _byte: Option<u8>) {
+    pub(in crate::transport) fn unread_byte(&self, _byte: Option<u8>) {
         match *self {}
     }
 
@@ -137,7 +137,7 @@ impl CaBundle {
         match *self {}
     }
 
-    pub(crate) fn complete_chain(&self, _pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
+    pub(crate) fn chain_with_issuing_ca(&self, _pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
         match *self {}
     }
 }
@@ -148,6 +148,6 @@ pub(crate) async fn fetch_certificate_expiry(_socket: TcpStream) -> io::Result<E
 }
 
 #[cfg(feature = "server")]
-pub(crate) fn tls_failure(_error: &io::Error) -> Option<String> {
+pub(crate) fn describe_tls_failure(_error: &io::Error) -> Option<String> {
     None
 }

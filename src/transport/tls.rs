@@ -13,8 +13,10 @@ pub use crate::transport::no_encryption::{
 #[cfg(all(feature = "server", feature = "tls"))]
 pub(crate) use crate::transport::encryption::describe_tls_failure;
 #[cfg(all(feature = "server", not(feature = "tls")))]
-pub(crate) use crate::transport::no_encryption::{CaBundle, inspect, tls_failure};
+pub(crate) use crate::transport::no_encryption::{
+    CaBundle, describe_tls_failure, fetch_certificate_expiry,
+};
 #[cfg(all(feature = "server", feature = "tls"))]
 pub(crate) use crate::transport::verification::{
-    CaBundle, client_name_in, inspect, split_certificates,
+    CaBundle, client_name_in, fetch_certificate_expiry, split_certificates,
 };

@@ -213,7 +213,7 @@ fn expiry(leaf: &CertificateDer<'_>, issuers: &[&CertificateDer<'_>]) -> Option<
 /// Reads the dates of the certificates that a node presents, even if they have expired.
 ///
 /// The node is not authenticated, so use the result only for warnings. Only the handshake is sent.
-pub(crate) async fn inspect(socket: TcpStream) -> io::Result<Expiry> {
+pub(crate) async fn fetch_certificate_expiry(socket: TcpStream) -> io::Result<Expiry> {
     let connector = Connector::unverified().map_err(io::Error::other)?;
     let chain = connector.connect("localhost", socket).await?.peer_chain();
     let found =
