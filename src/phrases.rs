@@ -250,12 +250,15 @@ pub(crate) fn interruption_reason(error: &str) -> Option<&str> {
 }
 
 /// Returns whether an error is the [`OLD_PREREQUISITE`] of this prerequisite.
-pub(crate) fn is_old_prerequisite_error(error: &str, prerequisite: impl fmt::Display) -> bool {
+pub(crate) fn is_legacy_error_for_prerequisite(
+    error: &str,
+    prerequisite: impl fmt::Display,
+) -> bool {
     error.starts_with(&format!("job {prerequisite},"))
 }
 
 /// Returns whether an error ends with its exit code, as [`EXITED_WITH`] does.
-pub(crate) fn ends_with_code(error: &str, code: impl fmt::Display) -> bool {
+pub(crate) fn ends_with_exit_code(error: &str, code: impl fmt::Display) -> bool {
     error.ends_with(&format!("code {code}"))
 }
 
@@ -274,7 +277,7 @@ pub(crate) fn parse_key_holder_id(refusal: &str) -> Option<&str> {
 pub(crate) struct Errors(&'static [&'static str]);
 
 impl Errors {
-    pub(crate) fn include(self, error: &str) -> bool {
+    pub(crate) fn any_pattern_matches(self, error: &str) -> bool {
         self.0.iter().any(|pattern| strip_anchored_parts(error, pattern.split('*')).is_some())
     }
 }
@@ -363,10 +366,10 @@ mod tests {
     fn values_are_parsed_from_phrases() {
         assert_eq!(parse_failed_step_name(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
         assert_eq!(parse_key_holder_id(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
-        assert!(is_old_prerequisite_error(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
-        assert!(!is_old_prerequisite_error(&OLD_PREREQUISITE.with([&"7f"]), "7"));
-        assert!(ends_with_code(&format!("{EXITED_WITH}13"), 13));
-        assert!(!ends_with_code(&format!("{EXITED_WITH}13"), 3));
+        assert!(is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
+        assert!(!is_legacy_error_for_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7"));
+        assert!(ends_with_exit_code(&format!("{EXITED_WITH}13"), 13));
+        assert!(!ends_with_exit_code(&format!("{EXITED_WITH}13"), 3));
         assert_eq!(interruption_reason(&format!("{GIVEN_BACK}: why")), Some("why"));
         assert_eq!(interruption_reason(GIVEN_BACK.text), None);
     }
@@ -374,19 +377,19 @@ mod tests {
     #[test]
     fn composed_errors_match_their_patterns() {
         for fate in [WAS_LOST, WAS_RESTARTED, RETURNED_WITHOUT_ATTEMPT] {
-            assert!(LOSS_ERRORS.include(&format!("{WORKER}w {fate}")));
+            assert!(LOSS_ERRORS.any_pattern_matches(&format!("{WORKER}w {fate}")));
         }
         for end in [KILLED_BY, EXITED_WITH] {
-            assert!(MEMORY_ERRORS.include(&format!("{end}9{PROBABLY_OUT_OF_MEMORY}")));
+            assert!(MEMORY_ERRORS.any_pattern_matches(&format!("{end}9{PROBABLY_OUT_OF_MEMORY}")));
         }
-        assert!(INTERRUPTION_ERRORS.include(&INTERRUPTED.with([&"once", &"none is"])));
+        assert!(INTERRUPTION_ERRORS.any_pattern_matches(&INTERRUPTED.with([&"once", &"none is"])));
         for error in [
             BATCH_FAILED.with([&1, &2]),
             ELEMENTS_FAILED.with([&"1 failed", &2]),
             ELEMENTS_FAILED.with([&"1 cancelled", &2]),
             ELEMENTS_MISSING.with([&1, &2]),
         ] {
-            assert!(PREREQUISITE_ERRORS.include(&error), "{error}");
+            assert!(PREREQUISITE_ERRORS.any_pattern_matches(&error), "{error}");
         }
     }
 

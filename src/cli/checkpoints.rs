@@ -19,7 +19,7 @@ use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
-use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_error, value_error};
+use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_error, oversized_value_error};
 use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::phrases::STEP_FAILED;
@@ -111,7 +111,7 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    steps::mark_running_step();
+    steps::mark_process_as_step();
     let started = clock::monotonic();
     let CommandResult { code, output, output_bytes } = match run_command(args) {
         Ok(ran) => ran,
@@ -122,7 +122,7 @@ pub(super) fn run_step(args: &StepArgs, session: &Session, out: &mut Out) -> Res
         }
     };
     if code == 0 {
-        if let Some(fault) = value_error("step", &args.name, output_bytes) {
+        if let Some(fault) = oversized_value_error("step", &args.name, output_bytes) {
             let hint = "If the output is only a log, use: raftq step NAME --stream";
             return Err(attempt.fail_permanently(fault).hint(hint));
         }
@@ -140,7 +140,7 @@ pub(super) fn run_cursor(args: &CursorArgs, session: &Session, out: &mut Out) ->
     let attempt = OwnAttempt { session, id: own_attempt("cursor")? };
     let (client, name) = (session.async_client(), args.name.as_str());
     if let Some(value) = &args.value {
-        if let Some(fault) = value_error("cursor", name, value.len()) {
+        if let Some(fault) = oversized_value_error("cursor", name, value.len()) {
             return Err(attempt.fail_permanently(fault));
         }
         let value = Bytes::copy_from_slice(value.as_bytes());

@@ -19,7 +19,7 @@ use crate::storage::error::advice_without_majority;
 use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
 use crate::storage::permissions::is_data_world_readable;
-use crate::storage::recover::stray_warning;
+use crate::storage::recover::stray_log_file_warning;
 use crate::worker::free_space::FreeSpace;
 
 /// Maximum findings in text output. JSON has all of them.
@@ -64,7 +64,7 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     }
     out.flush()?;
     for file in report.others.iter().filter(|file| file.name.starts_with("log-")) {
-        narrate(&format!("raftq: warning: {}", plain(&stray_warning(&file.name))));
+        narrate(&format!("raftq: warning: {}", plain(&stray_log_file_warning(&file.name))));
     }
     if is_data_world_readable(path) {
         narrate(

@@ -159,7 +159,12 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     if session.json() {
         out.json(&JobShape::from_record(&record))?;
     } else {
-        describe(&record.job, show::record_fields(&record, session), args.reads.when(), out)?;
+        print_job_details(
+            &record.job,
+            show::record_fields(&record, session),
+            args.reads.when(),
+            out,
+        )?;
         out.flush()?;
         arrays::advice::print_elements_hint(&record.job, session);
     }
@@ -414,14 +419,14 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
     let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
     let results = session.cancel(&ids);
-    let results =
-        results.inspect_err(|failure| report_unchanged(&ids, "cancelled", failure, session))?;
+    let results = results
+        .inspect_err(|failure| report_failure_per_job(&ids, "cancelled", failure, session))?;
     let results = results.into_iter().map(|result| result.map(Status::as_str));
-    show_changed(ids.into_iter().zip(results), "not cancelled", session, out)
+    print_status_changes(ids.into_iter().zip(results), "not cancelled", session, out)
 }
 
 /// Prints one line per job: its new status, or `unchanged` and the reason.
-pub(super) fn show_changed(
+pub(super) fn print_status_changes(
     results: impl Iterator<Item = (JobId, Result<&'static str, Failure>)>,
     unchanged: &str,
     session: &Session,
@@ -443,7 +448,12 @@ pub(super) fn show_changed(
 }
 
 /// Reports what a failed operation means for each job. `done` is a word such as "cancelled".
-pub(super) fn report_unchanged(ids: &[JobId], done: &str, failure: &Failure, session: &Session) {
+pub(super) fn report_failure_per_job(
+    ids: &[JobId],
+    done: &str,
+    failure: &Failure,
+    session: &Session,
+) {
     let program = session.program();
     for id in ids {
         if failure.exit == Exit::Unknown {
@@ -457,7 +467,7 @@ pub(super) fn report_unchanged(ids: &[JobId], done: &str, failure: &Failure, ses
 }
 
 /// Prints the job as of `when`: one line per field, then its output.
-fn describe(
+fn print_job_details(
     job: &JobView,
     options: Vec<(&'static str, String)>,
     when: &str,

@@ -132,10 +132,9 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
             }
         }
         match &mut follower {
-            Some(follower) => {
-                follower.handle_event(event.clone(), &mut |event| printer.show(&event))?
-            }
-            None => printer.show(&event)?,
+            Some(follower) => follower
+                .handle_event(event.clone(), &mut |event| printer.print_with_notice(&event))?,
+            None => printer.print_with_notice(&event)?,
         }
         if let Heard::Over(status) = event {
             gaps.check()?;
@@ -171,7 +170,7 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
         position.advance(&piece);
         if piece.dropped > 0 {
             gaps.dropped_bytes += piece.dropped;
-            printer.show(&Heard::Dropped(piece.dropped))?;
+            printer.print_with_notice(&Heard::Dropped(piece.dropped))?;
         }
         printer.print(&Heard::Bytes(piece.bytes))?;
         match piece.next {
@@ -196,7 +195,7 @@ struct Printer<'a> {
     out: &'a mut Out,
     /// The number of the current attempt, or 0.
     attempt: u32,
-    /// See [`output_json_part`].
+    /// See [`output_bytes_to_json_part`].
     unfinished: Vec<u8>,
     /// Looked up only for a job that has no attempt.
     is_array: Option<bool>,
@@ -213,7 +212,7 @@ impl Printer<'_> {
     }
 
     /// Prints an event and its notice.
-    fn show(&mut self, event: &Heard) -> Result<(), Failure> {
+    fn print_with_notice(&mut self, event: &Heard) -> Result<(), Failure> {
         let has_no_attempt = self.attempt == 0 && matches!(event, Heard::Waits | Heard::Over(_));
         if has_no_attempt && self.announce_if_array() && matches!(event, Heard::Waits) {
             return self.print(event);
@@ -229,7 +228,9 @@ impl Printer<'_> {
 
     fn print(&mut self, event: &Heard) -> Result<(), Failure> {
         let is_json = self.session.json();
-        if is_json && let Some(part) = output_json_part(&mut self.unfinished, event, self.attempt) {
+        if is_json
+            && let Some(part) = output_bytes_to_json_part(&mut self.unfinished, event, self.attempt)
+        {
             self.out.json(&part)?;
         }
         if let Heard::Attempt { attempt, .. } = event {
@@ -316,7 +317,11 @@ fn notice(event: &Heard, before: u32) -> Option<String> {
 
 /// Builds the JSON object for output. An incomplete UTF-8 character (up to 3 bytes) is kept in
 /// `unfinished` for the next call.
-fn output_json_part(unfinished: &mut Vec<u8>, event: &Heard, attempt: u32) -> Option<PartShape> {
+fn output_bytes_to_json_part(
+    unfinished: &mut Vec<u8>,
+    event: &Heard,
+    attempt: u32,
+) -> Option<PartShape> {
     let mut bytes = std::mem::take(unfinished);
     if let Heard::Bytes(more) = event {
         bytes.extend_from_slice(more);
@@ -364,7 +369,7 @@ mod tests {
     fn partial_character_is_buffered() {
         let mut unfinished = Vec::new();
         let mut hear = |event| {
-            output_json_part(&mut unfinished, &event, 1)
+            output_bytes_to_json_part(&mut unfinished, &event, 1)
                 .map(|it| (it.output.unwrap(), it.output_base64))
         };
         assert_eq!(hear(Heard::Bytes(b"caf\xc3"[..].into())), Some(("caf".into(), None)));

@@ -397,7 +397,7 @@ fn open_job_session(cli: &CommandLine) -> Option<Session> {
         Session::with_job_token(&ids, enclosing_job(cli), cli.global.timeout, cli.global.json)?;
     let is_allowed = |other: Session| {
         if let MainCommand::Inputs(args) = &cli.verb {
-            !args.is_denied_to(&other)
+            !args.is_read_denied_for(&other)
         } else {
             !other.is_denied_read_access(&ids)
         }

@@ -234,7 +234,9 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
         }
         QueueCommand::Limit(args) => change_queue_rule(&args.queue, args.limit, session, out),
         QueueCommand::Rate(args) => change_queue_rule(&args.queue, args.rate, session, out),
-        QueueCommand::Retain(options) => retain(&options.args, *options.purge, session, out),
+        QueueCommand::Retain(options) => {
+            change_queue_retention(&options.args, *options.purge, session, out)
+        }
         QueueCommand::Drain(args) => drain(args, session, out),
     }
 }
@@ -247,7 +249,12 @@ struct DryRunShape<'a> {
     dry_run: bool,
 }
 
-fn retain(args: &RetainArgs, flags: PurgeFlags, session: &Session, out: &mut Out) -> Outcome {
+fn change_queue_retention(
+    args: &RetainArgs,
+    flags: PurgeFlags,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let (queue, asked) = (&args.queue, args.change());
     asked.fault().map_or(Ok(()), |fault| Err(Failure::usage(fault)))?;
     let rule = if let QueueChange::Retain(rule) = asked { rule } else { None };

@@ -17,7 +17,7 @@ use crate::cli::cron::{CronCommand, CronOptions};
 use crate::cli::foreground::RunArgs;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
-use crate::cli::submit::placement::{SubmitOptions, warn_about_need_units};
+use crate::cli::submit::placement::{SubmitOptions, warn_about_millicpu_units};
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::own_attempt;
@@ -103,7 +103,7 @@ fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
     let matches = fast_parse_run_or_submit(args)
         .map_or_else(|| CommandLine::command().try_get_matches_from(args), Ok)
         .map_err(|error| help::improve_error(error, args, CommandLine::command()))?;
-    warn_about_need_units(&matches);
+    warn_about_millicpu_units(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
 }

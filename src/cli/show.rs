@@ -96,7 +96,7 @@ pub(crate) fn show_record(
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
-    for (attempt, notice) in emptied_file_notices(record, session) {
+    for (attempt, notice) in emptied_output_file_notices(record, session) {
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
     checkpoints::show(&record.checkpoints, out)?;
@@ -110,7 +110,7 @@ pub(crate) fn show_record(
 }
 
 /// Returns what the logs say about output files that were emptied by attempts that resumed.
-fn emptied_file_notices(record: &JobRecord, session: &Session) -> Vec<(u32, String)> {
+fn emptied_output_file_notices(record: &JobRecord, session: &Session) -> Vec<(u32, String)> {
     let job = &record.job;
     let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
     let has_file = setup.is_some_and(|it| it.stdout_path.is_some() || it.stderr_path.is_some());
@@ -481,7 +481,7 @@ fn omitted_attempts_field(job: &JobView) -> Option<(String, String)> {
 /// first semicolon.
 fn mentions_exit_code(error: &str, code: Option<i32>) -> bool {
     let first = error.split(';').next().unwrap_or_default();
-    code.is_some_and(|code| phrases::ends_with_code(first, code))
+    code.is_some_and(|code| phrases::ends_with_exit_code(first, code))
 }
 
 /// Formats how an attempt ended, with a leading colon. The exit code appears only once.

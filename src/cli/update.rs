@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::cli::jobs::{report_unchanged, show_changed};
+use crate::cli::jobs::{print_status_changes, report_failure_per_job};
 use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
@@ -43,11 +43,11 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
     let results = block_on(session.async_client().update_jobs(&ids, &correction));
     let (results, arrays) = session
         .told(results, Effect::Writes)
-        .inspect_err(|failure| report_unchanged(&ids, "updated", failure, session))?;
+        .inspect_err(|failure| report_failure_per_job(&ids, "updated", failure, session))?;
     let first = ids.iter().zip(&results).find(|(_, result)| result.is_ok()).map(|(id, _)| *id);
     let results =
         results.into_iter().map(|it| convert_item_result(it, Effect::Writes).map(|()| "pending"));
-    let exit = show_changed(ids.into_iter().zip(results), "not updated", session, out)?;
+    let exit = print_status_changes(ids.into_iter().zip(results), "not updated", session, out)?;
     arrays.iter().for_each(|array| narrate(&format!("raftq: {array}")));
     warn_if_too_large(first, &correction, session);
     Ok(exit)

@@ -75,7 +75,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut retried = Vec::new();
             let retry =
-                session.async_client().retry_workflow_with_callback(id, |id| retried.push(id));
+                session.async_client().retry_workflow_with_observer(id, |id| retried.push(id));
             let count = session.told(block_on(retry), Effect::Writes);
             print_changed_jobs("retried", &retried, session);
             print_changed_count(id, count?, &report_stale_results(&[id], session), session, out)?;
@@ -84,7 +84,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
             let mut cancelled = Vec::new();
             let cancel =
-                session.async_client().cancel_workflow_with_callback(id, |id| cancelled.push(id));
+                session.async_client().cancel_workflow_with_observer(id, |id| cancelled.push(id));
             let count = session.told(block_on(cancel), Effect::Writes);
             print_changed_jobs("cancelled", &cancelled, session);
             print_changed_count(id, count?, &[], session, out)?;

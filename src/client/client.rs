@@ -510,7 +510,7 @@ impl Client {
     /// - `FAILED_PRECONDITION` if the job has not completed. See [`Client::wait`].
     /// - `FAILED_PRECONDITION` if the result was truncated. See [`Client::partial_result`].
     pub async fn result(&self, id: JobId) -> Result<Bytes, Error> {
-        let job = self.get_job_if_completed(id).await?;
+        let job = self.get_completed_job_or_error(id).await?;
         if job.is_stdout_cut() {
             let text = format!("{}; use partial_result to get that part", job.truncation_message());
             return Err(failed_precondition(text));
@@ -523,10 +523,10 @@ impl Client {
     /// # Errors
     /// Same as [`Client::result`], except that truncation is not an error.
     pub async fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
-        Ok(self.get_job_if_completed(id).await?.stdout())
+        Ok(self.get_completed_job_or_error(id).await?.stdout())
     }
 
-    pub(crate) async fn get_job_if_completed(&self, id: JobId) -> Result<JobView, Error> {
+    pub(crate) async fn get_completed_job_or_error(&self, id: JobId) -> Result<JobView, Error> {
         let job = self.get(id).await?;
         let text = match (job.status, &job.error) {
             (Status::Completed, _) => return Ok(job),

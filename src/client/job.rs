@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_one_process_ascend_within_a_millisecond() {
+    fn generated_ids_increase_even_within_one_millisecond() {
         let ids: Vec<JobId> = (0..1000).map(|_| new_id()).collect();
         assert!(ids.is_sorted_by(|one, next| one < next));
     }

@@ -193,7 +193,7 @@ impl OutputReader {
         let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
         let read = ReadOutput { id, fence, from, over, wait_ms };
         if self.is_relayed
-            && let Some(output) = self.poll_leader(read.clone()).await
+            && let Some(output) = self.poll_through_leader(read.clone()).await
         {
             return Ok(Some(output));
         }
@@ -214,7 +214,7 @@ impl OutputReader {
                 Err(why) => why,
             };
         self.node = None;
-        if let Some(output) = self.poll_leader(ReadOutput { wait_ms: 0, ..read }).await {
+        if let Some(output) = self.poll_through_leader(ReadOutput { wait_ms: 0, ..read }).await {
             return Ok(Some(output));
         }
         if !std::mem::replace(&mut self.emitted.lost, true) {
@@ -225,7 +225,7 @@ impl OutputReader {
     }
 
     /// Reads through the leader. Returns `None` if the leader cannot reach the node either.
-    async fn poll_leader(&mut self, read: ReadOutput) -> Option<Output> {
+    async fn poll_through_leader(&mut self, read: ReadOutput) -> Option<Output> {
         // It can take as long again until a follower forwards the request.
         let until = clock::now().after(Duration::from_millis(read.wait_ms) + 2 * NODE_TIMEOUT);
         let reply = self.client.call_until(Request::ReadOutputAtLeader(read), None, until).await;
@@ -282,7 +282,7 @@ impl OutputReader {
     }
 
     fn handle_output(&mut self, output: Output) {
-        let before = self.progress_marker();
+        let before = self.change_detection_key();
         // A redirect to another node does not report the job's state.
         self.knows_state |= output.source != Source::Elsewhere;
         match output.source {
@@ -304,13 +304,13 @@ impl OutputReader {
             Source::Live => self.emit_live(output),
             Source::Kept => self.emit_stored(output),
         }
-        if before == self.progress_marker() {
+        if before == self.change_detection_key() {
             self.not_before = clock::now().after(POLL_PAUSE);
         }
     }
 
     /// Returns the parts of the state that change when a response contains something new.
-    fn progress_marker(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
+    fn change_detection_key(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
         (self.events.len(), self.fence, self.over, self.node.clone())
     }
 

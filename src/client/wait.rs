@@ -184,7 +184,7 @@ impl WaitSet {
 
     /// Removes and returns the next job if its result is final.
     #[cfg(feature = "server")]
-    pub(crate) fn pop_final(&mut self) -> Option<(JobId, WaitResult)> {
+    pub(crate) fn pop_front_if_final(&mut self) -> Option<(JobId, WaitResult)> {
         if self.unfinished.contains(&self.first) { None } else { self.pop_latest() }
     }
 

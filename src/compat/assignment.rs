@@ -108,8 +108,8 @@ mod tests {
             body: Body::Payload("hello".into()),
         };
         let limited = job.clone().with_interruption_limit();
-        assert!(job.details().may_end_between_steps());
-        assert!(!limited.details().may_end_between_steps());
+        assert!(job.details().can_release_between_steps());
+        assert!(!limited.details().can_release_between_steps());
 
         let (plain, marked) = (Reply::Reserved(vec![job]), Reply::Reserved(vec![limited]));
         assert_eq!(Reply::decode_with_limits_fallback(&plain.to_frame(1)).unwrap(), marked);

@@ -22,7 +22,7 @@ use crate::replica::reads::from_image::{
 };
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::reply::wait_response_bytes_free;
+use crate::wire::reply::wait_response_bytes_remaining;
 
 /// The agent strings of those clients. Newer clients append their level.
 const AGENTS: [&str; 2] = [CLI_AGENT, "raftq client/0.1.0"];
@@ -45,14 +45,14 @@ pub(crate) fn is_old_cli(agent: &str) -> bool {
 /// Responds to a request of an old command line from an image.
 pub(crate) fn respond_to_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
     if let Request::WaitJobs { ids, .. } = request {
-        return single_wait_response(machine, ids, pass);
+        return one_shot_wait_response(machine, ids, pass);
     }
     respond_within_scope(machine, request, Some(pass))
 }
 
 /// Responds to a wait of a client that cannot request a job again. If a large output does not fit,
 /// a notice replaces it, and the job is marked as truncated.
-fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
+fn one_shot_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
     let job = |id: &JobId| visible_job(machine, *id, Some(pass));
     let large_output = |id: &JobId| {
         let job = machine.job(*id).filter(|it| it.status.is_final() && it.on_disk_output_len() > 0);
@@ -63,7 +63,7 @@ fn single_wait_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply 
         Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
     };
     let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
-    let mut bytes_left = wait_response_bytes_free(&results).min(WAITED_BYTES_MAX);
+    let mut bytes_left = wait_response_bytes_remaining(&results).min(WAITED_BYTES_MAX);
     let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
         let view = result?;
         let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());

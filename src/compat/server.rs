@@ -28,7 +28,7 @@ impl Job {
     /// clean environment.
     #[must_use]
     pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
-        self.granted_attempt(fence, whole, clean, None, Resources::NONE).into()
+        self.build_attempt_for_worker(fence, whole, clean, None, Resources::NONE).into()
     }
 }
 

@@ -104,7 +104,7 @@ impl<'a> Scan<'a> {
                 b'[' | b'{' => self.count_value(true).map(|()| self.depth += 1),
                 b'"' => {
                     let string;
-                    (string, rest) = split_string(rest);
+                    (string, rest) = split_at_closing_quote(rest);
                     self.check_string(string, rest.trim_ascii_start().starts_with(b":"))
                 }
                 _ => {
@@ -179,7 +179,7 @@ impl<'a> Scan<'a> {
 }
 
 /// Splits the text after an opening quote at the closing quote.
-fn split_string(text: &[u8]) -> (&[u8], &[u8]) {
+fn split_at_closing_quote(text: &[u8]) -> (&[u8], &[u8]) {
     let mut rest = text;
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         match rest.split_at(at).1 {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_check_tree_counts_payload_values_towards_the_total_limit() {
+    fn only_the_tree_check_limits_the_total_number_of_json_values() {
         let payload = object("payload", &list("1", VALUES_MAX));
         let job = object("stdin", &list("1", STDIN_BYTES_MAX));
         for text in [object("jobs", &list(&payload, 2)), object("jobs", &list(&job, 2)), payload] {

@@ -146,7 +146,7 @@ macro_rules! setup {
                 let count = 0 $(+ usize::from(self.$name != Self::NONE.$name))*;
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(if self.$name != Self::NONE.$name {
-                    if stringify!($name) == "env" && self.has_env_list() {
+                    if stringify!($name) == "env" && self.env_exceeds_map_limit() {
                         map.serialize_entry("env_list", &self.env_list())?;
                     } else {
                         map.serialize_entry(stringify!($name), &self.$name)?;
@@ -333,11 +333,11 @@ impl Setup {
     }
 
     /// Returns whether a worker below level 9 would ignore a part of this setup.
-    pub(crate) fn needs_new_worker(&self) -> bool {
-        self.has_env_list() || self.output_paths().next().is_some()
+    pub(crate) fn needs_level_9_worker(&self) -> bool {
+        self.env_exceeds_map_limit() || self.output_paths().next().is_some()
     }
 
-    fn has_env_list(&self) -> bool {
+    fn env_exceeds_map_limit(&self) -> bool {
         self.env.len() > MAP_ENTRIES_MAX
     }
 
@@ -346,7 +346,7 @@ impl Setup {
     }
 
     fn env_level(&self) -> Level {
-        match self.has_env_list() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
+        match self.env_exceeds_map_limit() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
             true => Level::PLACEMENT,
             false => Level::COMMANDS,
         }

@@ -63,7 +63,7 @@ impl NextStep {
     }
 
     /// Adds the key `counts` of a report to the result of [`NextStep::from_keys`].
-    pub(crate) fn with_counts_key(self, counts: bool) -> Result<Self, String> {
+    pub(crate) fn with_counts_flag(self, counts: bool) -> Result<Self, String> {
         match (self, counts) {
             (_, false) => Ok(self),
             (Self::RetryAfter(ms), true) => Ok(Self::CountedRetryAfter(ms)),
@@ -73,7 +73,7 @@ impl NextStep {
     }
 
     /// Returns whether this is a delay that uses an attempt.
-    pub(crate) fn is_counted(self) -> bool {
+    pub(crate) fn is_delay_using_attempt(self) -> bool {
         matches!(self, Self::CountedRetryAfter(_) | Self::CountedHoldGroup(_))
     }
 
@@ -84,7 +84,7 @@ impl NextStep {
 
     /// Adds the keys `interrupted` and `unstarted` of a report to the result of
     /// [`NextStep::from_keys`].
-    pub(crate) fn with_release_keys(
+    pub(crate) fn with_release_flags(
         self,
         interrupted: bool,
         unstarted: bool,
@@ -149,7 +149,7 @@ impl AttemptReport {
     ///
     /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
     pub(crate) fn required_level(reports: &[Self]) -> Level {
-        if reports.iter().any(|report| report.next.is_counted()) {
+        if reports.iter().any(|report| report.next.is_delay_using_attempt()) {
             return Level::PLACEMENT;
         }
         match reports.iter().any(|report| report.next.is_release() || !report.usage.is_empty()) {
@@ -224,10 +224,13 @@ mod tests {
 
     #[test]
     fn counts_flag_requires_retry_after_ms() {
-        assert_eq!(NextStep::HoldGroup(0).with_counts_key(true), Ok(NextStep::CountedHoldGroup(0)));
+        assert_eq!(
+            NextStep::HoldGroup(0).with_counts_flag(true),
+            Ok(NextStep::CountedHoldGroup(0))
+        );
         for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
-            assert_eq!(next.with_counts_key(false), Ok(next));
-            assert!(next.with_counts_key(true).unwrap_err().contains("set `retry_after_ms`"));
+            assert_eq!(next.with_counts_flag(false), Ok(next));
+            assert!(next.with_counts_flag(true).unwrap_err().contains("set `retry_after_ms`"));
         }
     }
 }

@@ -218,7 +218,7 @@ mod tests {
     const ERR: Span = Span::Printed(Stream::Stderr);
 
     #[test]
-    fn layout_has_the_bytes_of_the_specification() {
+    fn layout_encoding_matches_the_specification() {
         assert_eq!(Layout::new([(OUT, 2), (ERR, 40), (OUT, 2)]).as_bytes(), [0x08, 0xa1, 0x01]);
         assert_eq!(Layout::new([(OUT, 2), (ERR, 0), (OUT, 9)]), Layout::NONE);
     }

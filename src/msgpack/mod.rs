@@ -116,8 +116,8 @@ impl<'a> Reader<'a> {
         let head = u8::from_be_bytes(self.array()?);
         match head {
             0x00..=0x7f => Ok(Token::Unsigned(head.into())),
-            0x80..=0x8f => self.map(usize::from(head & 0x0f)),
-            0x90..=0x9f => self.elements(usize::from(head & 0x0f)),
+            0x80..=0x8f => self.checked_map_token(usize::from(head & 0x0f)),
+            0x90..=0x9f => self.checked_array_token(usize::from(head & 0x0f)),
             0xa0..=0xbf => self.text(usize::from(head & 0x1f)),
             0xc0 => Ok(Token::Nil),
             0xc2 => Ok(Token::Bool(false)),
@@ -136,10 +136,10 @@ impl<'a> Reader<'a> {
             0xd9 => self.length8().and_then(|count| self.text(count)),
             0xda => self.length16().and_then(|count| self.text(count)),
             0xdb => self.length32().and_then(|count| self.text(count)),
-            0xdc => self.length16().and_then(|count| self.elements(count)),
-            0xdd => self.length32().and_then(|count| self.elements(count)),
-            0xde => self.length16().and_then(|count| self.map(count)),
-            0xdf => self.length32().and_then(|count| self.map(count)),
+            0xdc => self.length16().and_then(|count| self.checked_array_token(count)),
+            0xdd => self.length32().and_then(|count| self.checked_array_token(count)),
+            0xde => self.length16().and_then(|count| self.checked_map_token(count)),
+            0xdf => self.length32().and_then(|count| self.checked_map_token(count)),
             0xe0..=0xff => Ok(signed_token(head.cast_signed().into())),
             0xc1 | 0xc7..=0xcb | 0xd4..=0xd8 => Err(PackError::Format(head)),
         }
@@ -245,11 +245,11 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(bytes).map(Token::Text).map_err(|_where| PackError::Utf8)
     }
 
-    fn elements(&self, count: usize) -> Result<Token<'a>, PackError> {
+    fn checked_array_token(&self, count: usize) -> Result<Token<'a>, PackError> {
         if count > self.rest.len() { Err(PackError::Truncated) } else { Ok(Token::Array(count)) }
     }
 
-    fn map(&self, count: usize) -> Result<Token<'a>, PackError> {
+    fn checked_map_token(&self, count: usize) -> Result<Token<'a>, PackError> {
         if count > self.rest.len() / 2 { Err(PackError::Truncated) } else { Ok(Token::Map(count)) }
     }
 }

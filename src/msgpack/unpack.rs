@@ -444,7 +444,7 @@ impl<'a, 'de> EnumAccess<'de> for EnumReader<'a, 'de> {
 struct Content<'a, 'de>(Option<&'a mut Unpacker<'de>>);
 
 impl<'a, 'de> Content<'a, 'de> {
-    fn required(self) -> Result<&'a mut Unpacker<'de>, PackError> {
+    fn require_payload(self) -> Result<&'a mut Unpacker<'de>, PackError> {
         self.0
             .ok_or_else(|| PackError::Mismatch("expected a map of one pair, found a string".into()))
     }
@@ -461,7 +461,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, PackError> {
-        seed.deserialize(self.required()?)
+        seed.deserialize(self.require_payload()?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(
@@ -469,7 +469,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _count: usize,
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.required()?.deserialize_any(visitor)
+        self.require_payload()?.deserialize_any(visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -477,6 +477,6 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de> {
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, PackError> {
-        self.required()?.deserialize_map(visitor)
+        self.require_payload()?.deserialize_map(visitor)
     }
 }

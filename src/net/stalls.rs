@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn input_after_an_empty_socket_is_not_treated_as_stale() {
+    fn input_after_an_empty_read_is_not_stale() {
         let mut arrivals = arrivals();
         arrivals.record_empty_read(Epoch(1));
         assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(1));

@@ -62,7 +62,7 @@ pub(crate) fn original_limit() -> Option<u64> {
 
 /// Returns the number of nodes to reserve descriptors for. The cluster may grow, so the result is
 /// normally the maximum cluster size. An unusually low file limit reduces the result.
-pub(super) fn nodes_to_reserve_files_for(files: usize, founders: usize) -> usize {
+pub(super) fn planned_cluster_size(files: usize, founders: usize) -> usize {
     match founders {
         _ if files >= 1024 => VOTERS_MAX + OBSERVERS_MAX,
         0 => 3,

@@ -185,7 +185,7 @@ pub(crate) fn process_tree_limit_bytes() -> Option<u64> {
 ///
 /// In cgroup version 2, `memory.oom.group` makes the OOM killer kill all processes in a cgroup and
 /// its descendants together. Kubernetes has set this option on containers since 1.28.
-pub(crate) fn warn_of_group_oom_kill(advice: &str) {
+pub(crate) fn warn_if_oom_kills_cgroup(advice: &str) {
     let groups = Lookout::new(Path::new("/")).cgroups;
     let mut files = groups.iter().map(|(_, group)| group.join("memory.oom.group"));
     let is_set = |file: &PathBuf| fs::read_to_string(file).is_ok_and(|text| text.trim() == "1");

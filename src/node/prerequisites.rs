@@ -42,7 +42,8 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
     config.check_values().map_err(StartError::Invalid)?;
     // A missing address or directory could also be a typo. A typo is far more likely on a manual
     // first start.
-    let may_be_booting = systemd::has_manager() || config.data.join(identity::NAME).exists();
+    let may_be_booting =
+        systemd::has_service_manager() || config.data.join(identity::NAME).exists();
     let deadline = clock::monotonic() + WAIT_MAX;
     let mut logged = None;
     while let Some(missing) = find_missing(config, may_be_booting)? {
@@ -90,7 +91,7 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
     if !may_be_booting {
         return Ok(None);
     }
-    if addrs.iter().all(is_ip_on_no_interface) {
+    if addrs.iter().all(is_ip_unassigned_locally) {
         return Ok(Some(format!(
             "cannot listen on {listen}: no network interface has this address. Bring the \
              interface up, or set --listen to an address of this host"
@@ -118,7 +119,7 @@ fn is_temporary_dns_error(error: &io::Error) -> bool {
 
 /// Returns whether this IP address is missing from all interfaces. Binding a UDP socket occupies no
 /// TCP port.
-fn is_ip_on_no_interface(addr: &SocketAddr) -> bool {
+fn is_ip_unassigned_locally(addr: &SocketAddr) -> bool {
     let mut any_port = *addr;
     any_port.set_port(0);
     UdpSocket::bind(any_port).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)

@@ -50,7 +50,7 @@ use crate::storage::error::{OpenError, advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
-use crate::storage::permissions::write_permission_advice;
+use crate::storage::permissions::unwritable_dir_advice;
 use crate::storage::threads::{BACKGROUND, Event, Opened, Storage, open};
 use crate::tasks::{self, Probe, block_on};
 use crate::transport::dns::Names;
@@ -103,7 +103,7 @@ pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &Equipme
     start_executor();
     let started = file_limit::connections_max(
         files,
-        file_limit::nodes_to_reserve_files_for(files, config.peers.len()),
+        file_limit::planned_cluster_size(files, config.peers.len()),
         config.slots,
     )
     .map_err(Stop::Fault)
@@ -168,7 +168,7 @@ fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Resul
 
 fn explain_open_error(error: &OpenError, data: &Path, nodes: usize) -> String {
     if let OpenError::Io { error: cause, .. } = error
-        && let Some(advice) = write_permission_advice(cause, data)
+        && let Some(advice) = unwritable_dir_advice(cause, data)
     {
         return format!("{error}. {advice}");
     }
@@ -204,7 +204,7 @@ fn scale_buffers_to_memory(config: &mut Config) -> (Lookout, RaftConfig) {
 }
 
 /// Loads the newest snapshot, and fails before memory runs out.
-fn load_within_memory(
+fn load_snapshot_checking_memory(
     storage: &Storage,
     lookout: &Lookout,
     data: &Path,
@@ -219,7 +219,7 @@ fn load_within_memory(
     load(&storage.snapshots(), storage.log_first(), data, &mut look)
 }
 
-fn log_start(id: NodeId, boot: &Boot) {
+fn log_startup_state(id: NodeId, boot: &Boot) {
     log::info!(
         "node {id} is starting: log {} to {}, snapshot at {}, term {}",
         boot.first_index,
@@ -300,14 +300,14 @@ impl Node {
             hung_paths::run_and_warn_if_slow("--data", &config.data, || {
                 open_disk(&config, &options, events)
             })?;
-        let (snapshot, machine) = load_within_memory(&storage, &lookout, &config.data)?;
+        let (snapshot, machine) = load_snapshot_checking_memory(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
         let mut boot = boot_state(&founders, recovered, snapshot)?;
         let is_stopped_within = &|pause| signals.stop_signals.recv_timeout(pause).is_ok();
         let finding = Joiner { keeper: &keeper, tls: connector.clone(), is_stopped_within };
         let place = finding.resolve_addresses(&mut config, &mut boot)?;
-        log_start(config.id, &boot);
+        log_startup_state(config.id, &boot);
         let view = initial_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());

@@ -92,7 +92,7 @@ fn notify_socket_from_env() -> Option<OsString> {
 }
 
 /// Returns whether a service manager started this process and expects notifications.
-pub(super) fn has_manager() -> bool {
+pub(super) fn has_service_manager() -> bool {
     notify_socket_from_env().is_some()
 }
 

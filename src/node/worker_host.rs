@@ -17,7 +17,7 @@ use crate::worker::runner::Host;
 
 pub(super) struct NodeHost {
     client: Client,
-    /// See [`Request::is_bulky`].
+    /// See [`Request::needs_separate_connection`].
     bulk_client: Client,
     shared: Arc<Shared>,
     /// Set when the node is removed. A removed node has no leader, but its commands may still
@@ -79,7 +79,9 @@ impl Host for NodeHost {
         if must_wait || !self.announce_registration(&request) {
             return ready(Err(not_ready(&request))).boxed();
         }
-        let client = if request.is_bulky() { &self.bulk_client } else { &self.client }.clone();
+        let client =
+            if request.needs_separate_connection() { &self.bulk_client } else { &self.client }
+                .clone();
         async move { client.call(request, CallOptions::timeout(timeout)).await }.boxed()
     }
 }

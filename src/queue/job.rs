@@ -568,7 +568,7 @@ impl Job {
 
     /// Builds the attempt for a worker. `clean` means that the cluster starts commands in a clean
     /// environment.
-    pub(crate) fn granted_attempt(
+    pub(crate) fn build_attempt_for_worker(
         &self,
         fence: Fence,
         whole: Whole<'_>,

@@ -108,7 +108,7 @@ impl Past {
         }
     }
 
-    fn fold(&self, fold: &mut Fold) {
+    fn add_attempt_to_digest(&self, fold: &mut Fold) {
         fold.u64(u64::from(self.attempt))
             .bytes(self.worker.as_ref().map_or("", WorkerId::as_str).as_bytes())
             .fence(self.fence)
@@ -247,7 +247,7 @@ impl Extra {
         if let Some(progress) = progress {
             fold.u8(progress.percent).bytes(progress.note.as_bytes()).millis(progress.at_ms);
         }
-        past.iter().for_each(|past| past.fold(&mut fold));
+        past.iter().for_each(|past| past.add_attempt_to_digest(&mut fold));
         if *waits != 0 {
             fold.u8(b'w').u64(*waits);
         }
@@ -266,7 +266,7 @@ impl Extra {
             hash_annotations(options, &mut fold);
         }
         if let Some(output) = output {
-            output.fold(&mut fold);
+            output.add_output_to_digest(&mut fold);
         }
         if let Some(reader) = retained_for {
             fold.u8(b'r').id(&reader.0);

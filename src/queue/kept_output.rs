@@ -34,7 +34,7 @@ fn content_hash(bytes: &[u8]) -> Content {
 impl KeptOutput {
     /// Keeps reported output. A large output is shared with the report until it is on disk.
     pub(in crate::queue) fn new(output: &Bytes, layout: &Layout, is_cut: bool) -> Self {
-        Self::with_store(output, layout, is_cut, || Kept::payload(output))
+        Self::inline_or_store_with(output, layout, is_cut, || Kept::payload(output))
     }
 
     /// Keeps output that was read from a snapshot. A large output is left in the file.
@@ -44,10 +44,10 @@ impl KeptOutput {
         is_cut: bool,
         file: &Placed<'_>,
     ) -> Self {
-        Self::with_store(output, layout, is_cut, || Kept::payload_in(output, file))
+        Self::inline_or_store_with(output, layout, is_cut, || Kept::payload_in(output, file))
     }
 
-    fn with_store(
+    fn inline_or_store_with(
         output: &[u8],
         layout: &Layout,
         is_cut: bool,
@@ -73,7 +73,7 @@ impl KeptOutput {
         KEPT_OUTPUT_BYTES + (self.bytes.len() + self.layout.memory()) as u64
     }
 
-    pub(in crate::queue) fn fold(&self, fold: &mut Fold) {
+    pub(in crate::queue) fn add_output_to_digest(&self, fold: &mut Fold) {
         fold.u8(b'o').id(&self.content.0).bytes(self.layout.as_bytes()).u8(u8::from(self.is_cut));
     }
 }

@@ -231,7 +231,11 @@ impl Machine {
         }
         let outcome = if let Command::By(by, command) = &command.command {
             self.on_behalf_of(Some(by.clone()), |machine| {
-                match command.changed_jobs().iter().find(|id| machine.is_denied_command(**id)) {
+                match command
+                    .changed_jobs()
+                    .iter()
+                    .find(|id| machine.is_command_denied_to_caller(**id))
+                {
                     Some(id) => Outcome::CommandDenied(*id),
                     None => machine.execute(command, &mut events),
                 }

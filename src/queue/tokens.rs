@@ -271,7 +271,7 @@ impl Machine {
     }
 
     /// Returns whether a job is a command that the current entry's token can see but not change.
-    pub(in crate::queue) fn is_denied_command(&self, id: JobId) -> bool {
+    pub(in crate::queue) fn is_command_denied_to_caller(&self, id: JobId) -> bool {
         let token = self.by.as_ref().and_then(|by| self.keys.get(&by.token?));
         self.level >= Level::RESILIENCE
             && token.is_some_and(|token| self.is_command_denied_to(token, id))
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_token_is_from_another_cluster_only_if_revocations_are_known() {
+    fn token_counts_as_never_issued_only_with_a_full_revocation_history() {
         let founded = |level| Keys::default().after_level_change(Level::FIRST, level);
         assert!(founded(Level::ACCESS).was_never_issued(id(1)));
         let upgraded = founded(Level::MEMBERS).after_level_change(Level::MEMBERS, Level::ACCESS);

@@ -128,7 +128,7 @@ impl Raft {
     }
 
     /// Returns the size above which a single write counts as large.
-    pub(crate) fn large_write_bytes(&self) -> usize {
+    pub(crate) fn large_write_threshold_bytes(&self) -> usize {
         self.flow.window_bytes_min / 8
     }
 
@@ -138,7 +138,7 @@ impl Raft {
     }
 
     /// Returns whether a message should take a path on which it overtakes the entries in flight.
-    pub(crate) fn should_bypass_entries(&self, to: NodeId, message: &Message) -> bool {
+    pub(crate) fn should_overtake_entries(&self, to: NodeId, message: &Message) -> bool {
         let may_overtake = matches!(message, Message::ReadIndexReply { .. })
             || matches!(message, Message::AppendEntries { prev_index: Index(0), entries, .. }
                 if entries.is_empty());

@@ -131,7 +131,7 @@ impl Healing {
     }
 
     /// Returns how many intact nodes responded in the last `ticks`.
-    fn intact_count(&self, now: u64, ticks: u64) -> usize {
+    fn recent_intact_node_count(&self, now: u64, ticks: u64) -> usize {
         self.intact_nodes.values().filter(|last_contact| now - **last_contact <= ticks).count()
     }
 }
@@ -178,7 +178,7 @@ impl Raft {
         let healing = self.healing.as_ref()?;
         Some(HealingStatus {
             others: self.voting_peers().count(),
-            whole: healing.intact_count(self.now, self.config.liveness_ticks),
+            whole: healing.recent_intact_node_count(self.now, self.config.liveness_ticks),
             needed: majority(self.configuration().voters.len()),
             goal: healing.target_index,
             is_hopeless: self.now - healing.last_progress_at >= HEALING_PATIENCE_TICKS,
@@ -191,7 +191,7 @@ impl Raft {
         let now = self.now;
         let needed = majority(self.configuration().voters.len());
         let Some(healing) = &mut self.healing else { return };
-        if healing.intact_count(now, self.config.liveness_ticks) >= needed {
+        if healing.recent_intact_node_count(now, self.config.liveness_ticks) >= needed {
             healing.last_progress_at = now;
         }
         if healing.polled_at.is_none_or(|at| now >= at + HEALING_POLL_TICKS) {

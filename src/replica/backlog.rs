@@ -66,7 +66,7 @@ impl<W> Replica<W> {
     }
 
     /// Serves the waiting requests that may go, and rejects those that have waited too long.
-    pub(super) fn release_backlog(&mut self) {
+    pub(super) fn process_backlog(&mut self) {
         for is_proposal in [false, true] {
             while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
                 let waited = self.now.0.saturating_sub(arrival_time(&input).0);
@@ -106,7 +106,7 @@ impl<W> Replica<W> {
     }
 
     fn needs_replication_window(&self, input: &Input<W>) -> bool {
-        let is_large = |bytes| bytes >= self.raft.large_write_bytes();
+        let is_large = |bytes| bytes >= self.raft.large_write_threshold_bytes();
         is_proposal(input)
             || matches!(input, Input::Request { request, .. } if is_large(request.output_bytes()))
     }

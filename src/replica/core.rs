@@ -263,7 +263,7 @@ impl<W> Replica<W> {
         if idle > 0 {
             self.raft.tick(Ticks(idle));
         }
-        self.release_backlog();
+        self.process_backlog();
         for input in inputs {
             self.handle_input(input);
         }
@@ -276,7 +276,7 @@ impl<W> Replica<W> {
     }
 
     fn propose_requests(&mut self) {
-        self.release_backlog();
+        self.process_backlog();
         self.propose_drafts();
         self.refill_slots();
         self.transfer_before_shutdown();

@@ -200,7 +200,7 @@ impl<W> Replica<W> {
         if let Some(arrived) = self.drafts.updates.arrived {
             let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
-            let summaries = Refills::scheduling_updates(&draft.items);
+            let summaries = Refills::summarize_for_scheduling(&draft.items);
             if let Some(index) = self.propose(report_command(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {

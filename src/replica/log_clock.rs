@@ -111,7 +111,7 @@ impl LogClock {
     }
 
     /// Returns whether a timestamp has skipped a long downtime since the last call.
-    pub(super) fn take_skipped_downtime(&mut self) -> bool {
+    pub(super) fn take_downtime_skipped_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_skipped_downtime)
     }
 
@@ -261,10 +261,10 @@ mod tests {
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(HOUR));
         clock.set_offset(Offset::Known(HOUR.cast_signed()));
         assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(8 * HOUR));
-        assert!(clock.take_skipped_downtime());
+        assert!(clock.take_downtime_skipped_flag());
         assert_eq!(clock.stamp(Millis(99 * HOUR), Ticks(100), 1), Millis(8 * HOUR + 1000));
         assert_eq!(clock.stamp(Millis(HOUR), Ticks(200), 1), Millis(8 * HOUR + 2000));
-        assert!(!clock.take_skipped_downtime());
+        assert!(!clock.take_downtime_skipped_flag());
     }
 
     #[test]

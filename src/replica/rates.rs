@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn excess_queue_is_tracked_once_another_is_idle() {
+    fn queue_over_the_tracking_limit_replaces_an_idle_queue() {
         let mut rates = Rates::default();
         let name = |number: usize| format!("q{number}");
         for number in 0..=QUEUES_MAX {

@@ -180,7 +180,7 @@ impl Queue {
     }
 
     /// Returns the number of events ever scheduled.
-    pub(super) fn count(&self) -> u64 {
+    pub(super) fn total_scheduled(&self) -> u64 {
         self.order
     }
 }

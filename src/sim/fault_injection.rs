@@ -22,7 +22,7 @@ struct Shutdown {
 
 impl World {
     /// Schedules a node's start, replacing any earlier schedule.
-    pub(super) fn start_at(&mut self, id: NodeId, at: u64) {
+    pub(super) fn schedule_node_start(&mut self, id: NodeId, at: u64) {
         let Some(node) = self.node(id) else { return };
         node.starts_at = at;
         self.queue.schedule(at, EventKind::Start(id));
@@ -70,7 +70,7 @@ impl World {
         if ending.power {
             node.disk.cut(&mut node.rng, ending.torn);
         }
-        self.start_at(id, now + ending.down_ms);
+        self.schedule_node_start(id, now + ending.down_ms);
         // An exiting process closes its connections. After a power failure, the connections just go
         // silent.
         if !ending.power {
@@ -95,7 +95,7 @@ impl World {
     pub(super) fn stop_for_disk_change(&mut self, id: NodeId) {
         let down_ms = self.rng.u64(20..500);
         self.shut_down(id, Shutdown { power: true, torn: false, down_ms });
-        self.start_at(id, self.now + down_ms);
+        self.schedule_node_start(id, self.now + down_ms);
     }
 
     fn victims(&self, who: Victim) -> Vec<NodeId> {
@@ -285,7 +285,7 @@ impl World {
             }
             if node.replica.is_none() && node.down_reason.is_none() {
                 node.heals_on_start = node.is_damaged || node.pending_damage.is_some();
-                self.start_at(id, now);
+                self.schedule_node_start(id, now);
             }
         }
     }

@@ -383,7 +383,7 @@ pub(super) fn generate_faults(
     if groups != Groups::NONE && sleep.u32(0..3) == 0 {
         faults.extend(version_changes(nodes, rounds, sleep));
     }
-    number_faults(faults)
+    sort_and_assign_ids(faults)
 }
 
 /// Adds membership changes, and removes the faults that need a fixed set of machines.
@@ -418,7 +418,7 @@ pub(super) fn with_member_changes(
             faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });
         }
     }
-    number_faults(faults)
+    sort_and_assign_ids(faults)
 }
 
 /// Adds the faults that test leases. Some outages outlast each lease except the longest automatic
@@ -442,10 +442,10 @@ pub(super) fn with_outages(
         };
         (what, rng.u64(0..OUTAGE_INTERVAL_MS_MAX))
     }));
-    number_faults(faults)
+    sort_and_assign_ids(faults)
 }
 
-fn number_faults(mut faults: Vec<Fault>) -> Vec<Fault> {
+fn sort_and_assign_ids(mut faults: Vec<Fault>) -> Vec<Fault> {
     collections::sort_by_key(&mut faults, |fault| (fault.round, fault.at_ms));
     for (id, fault) in (1..).zip(&mut faults) {
         fault.id = id;

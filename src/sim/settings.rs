@@ -36,7 +36,7 @@ pub(super) fn random_limits(rng: &mut Rng) -> Limits {
 
 impl Settings {
     /// Returns the production defaults, with smaller files.
-    pub(super) fn scaled(self) -> Self {
+    pub(super) fn with_scaled_down_defaults(self) -> Self {
         let segment_bytes = SCALED_SEGMENT_BYTES;
         Self {
             raft: RaftConfig::new(self.raft.id),

@@ -201,7 +201,7 @@ pub struct World {
     pub(super) sampled: u64,
     /// The highest level that any node has seen.
     pub(super) level: Level,
-    /// Whether the nodes use [`crate::sim::settings::Settings::scaled`].
+    /// Whether the nodes use [`crate::sim::settings::Settings::with_scaled_down_defaults`].
     pub(super) is_scaled: bool,
     /// The responses that [`Caller::Submitter`] has not taken yet.
     pub(super) submitter_replies: Vec<(u64, Reply)>,
@@ -285,7 +285,7 @@ impl World {
         world.start_on_old_version();
         world.init_spares_and_operator();
         for id in 1..=nodes {
-            world.start_at(NodeId(id), BEGIN_MS);
+            world.schedule_node_start(NodeId(id), BEGIN_MS);
         }
         world.begin_round();
         world
@@ -298,7 +298,7 @@ impl World {
         (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
         world.actors.allow_long_attempts(false);
         world.nodes.iter_mut().for_each(|node| node.wall_ahead_ms = 0);
-        (1..=world.plan.nodes).for_each(|id| world.start_at(NodeId(id), BEGIN_MS));
+        (1..=world.plan.nodes).for_each(|id| world.schedule_node_start(NodeId(id), BEGIN_MS));
         world
     }
 
@@ -306,7 +306,7 @@ impl World {
     pub fn report(&self) -> Report {
         let mut report = self.report;
         report.simulated_ms = self.now - BEGIN_MS;
-        report.events = self.queue.count();
+        report.events = self.queue.total_scheduled();
         (report.acknowledged, report.reads) = self.actors.counts();
         (report.reports, report.commands) = self.actors.reports();
         report.watched = self.actors.watched();
@@ -421,7 +421,8 @@ impl World {
             EventKind::Dial { from, life, to, pause_ms } => self.dial(from, life, to, pause_ms),
             EventKind::Message { from, name, dir, to, to_dir, message } => {
                 let is_wiped = |node: &Node| node.has_joined && node.dir != to_dir;
-                if !self.may_link(from, to) || self.nodes.get(node_index(to)).is_some_and(is_wiped)
+                if !self.can_nodes_connect(from, to)
+                    || self.nodes.get(node_index(to)).is_some_and(is_wiped)
                 {
                     // A connection breaks when the remote node's disk is replaced.
                     return Ok(());

@@ -62,7 +62,7 @@ pub(crate) fn is_data_world_readable(path: &Path) -> bool {
 }
 
 /// Returns advice if `error` says that this process may not write to the data directory `path`.
-pub(crate) fn write_permission_advice(error: &io::Error, path: &Path) -> Option<String> {
+pub(crate) fn unwritable_dir_advice(error: &io::Error, path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let (dir, owner) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?.uid())))?;
     let (uid, shown) = (geteuid().as_raw(), dir.display());

@@ -230,7 +230,7 @@ impl<D: Disk> Survey<D> {
         options: &Options,
     ) -> Result<Recovery<D>, OpenError> {
         for name in &self.strays {
-            log::warn!("{}", stray_warning(name));
+            log::warn!("{}", stray_log_file_warning(name));
         }
         for name in &self.unfinished {
             disk.remove(name).map_err(OpenError::io(name.as_str()))?;
@@ -369,7 +369,7 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     (segment_name(number) == name).then_some(number)
 }
 
-pub(crate) fn stray_warning(name: &str) -> String {
+pub(crate) fn stray_log_file_warning(name: &str) -> String {
     format!(
         "{name} is not a log segment, and is ignored. The log-* files hold the jobs: never rotate \
          or compress them"

@@ -462,7 +462,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Deletes the entries up to `up_to` and all spare files, then sends [`Event::Released`].
-    pub(crate) fn clean(&self, up_to: Index, closes_sent_files: bool) {
+    pub(crate) fn reclaim_disk_space(&self, up_to: Index, closes_sent_files: bool) {
         // The request is repeated, and must not take the place of a batch.
         let is_idle = self.log.len() < LOG_WAITING_MAX / 2;
         if !is_idle || self.log.try_send(LogTask::Clean(up_to, closes_sent_files)).is_err() {
@@ -626,7 +626,7 @@ impl<D: Disk> LogThread<D> {
                     let retired = self
                         .log
                         .retire(number, &mut self.background)
-                        .and_then(|()| self.persist_log_position());
+                        .and_then(|()| self.persist_current_segment_number());
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
@@ -722,7 +722,7 @@ impl<D: Disk> LogThread<D> {
     }
 
     /// Ensures that a restart either finds the last record or reports its loss.
-    fn persist_log_position(&mut self) -> io::Result<()> {
+    fn persist_current_segment_number(&mut self) -> io::Result<()> {
         if self.watch.as_ref().is_some_and(|watch| !watch.is_attached(&self.log)) {
             self.check_files(true)?;
         }
@@ -741,7 +741,7 @@ impl<D: Disk> LogThread<D> {
             }
             appended => appended?,
         };
-        self.persist_log_position()?;
+        self.persist_current_segment_number()?;
         if batch.healed {
             self.keeper.mark(Mark::Whole).map_err(io::Error::other)?;
             log::info!("this node has finished healing");

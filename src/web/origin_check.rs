@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_cannot_send_json() {
+    fn non_json_content_types_are_rejected() {
         let check = |kind: &str| {
             let headers = HeaderMap::from_iter([(CONTENT_TYPE, kind.parse().unwrap())]);
             check_json(&headers).is_ok()

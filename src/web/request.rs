@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn full_budget_admits_small_requests_and_frames() {
+    fn exhausted_http_budget_still_admits_small_requests_and_frames() {
         let budget = Budget::new(24 << 20);
         let share = 18 << 20;
         let _bodies = budget.hold(share).unwrap();

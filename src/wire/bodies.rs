@@ -544,7 +544,7 @@ impl From<&StatusUpdate> for UpdateBody {
 impl From<&AttemptReport> for UpdateBody {
     fn from(report: &AttemptReport) -> Self {
         let (is_final, retry_after_ms, hold_group) = report.next.to_keys();
-        let counts = report.next.is_counted();
+        let counts = report.next.is_delay_using_attempt();
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
         let Usage { cpu_ms, peak_memory_bytes, output_bytes } = report.usage;
@@ -559,8 +559,8 @@ impl UpdateBody {
     fn validate(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
-            .and_then(|next| next.with_counts_key(self.counts))
-            .and_then(|next| next.with_release_keys(self.interrupted, self.unstarted))
+            .and_then(|next| next.with_counts_flag(self.counts))
+            .and_then(|next| next.with_release_flags(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_path_decodes_only_the_group_option() {
+    fn fast_path_falls_back_for_options_other_than_group() {
         let jobs = vec![
             grouped_job(1, "a"),
             grouped_job(1, "a"),

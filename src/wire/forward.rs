@@ -45,7 +45,7 @@ mod tests {
     use crate::wire::frame::BODY_BYTES_MAX;
 
     #[test]
-    fn the_forward_key_leaves_the_request_unchanged() {
+    fn forwarded_request_is_marked_and_decodes_unchanged() {
         let id = JobId([7; 16]);
         let job = NewJob::plain(id, QueueName::default(), Body::Payload("forward".into()));
         let read = Box::new(Request::GetJob { id });

@@ -674,7 +674,7 @@ fn wait_response_bytes_max(count: usize) -> usize {
 
 /// Returns by how many bytes these results of a wait can grow and still fit in one response.
 #[cfg(feature = "server")]
-pub(crate) fn wait_response_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
+pub(crate) fn wait_response_bytes_remaining(results: &[Result<JobView, Refusal>]) -> usize {
     let used: usize = results.iter().flatten().map(job_bytes_max).sum();
     wait_response_bytes_max(results.len()).saturating_sub(used)
 }

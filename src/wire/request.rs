@@ -74,7 +74,7 @@ pub const RESERVE_JOBS_MAX: usize = 256;
 /// frame size.
 pub const BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// See [`Request::is_bulky`]. This many bytes take 26 ms at 20 Mbit/s.
+/// See [`Request::needs_separate_connection`]. This many bytes take 26 ms at 20 Mbit/s.
 const BULKY_BYTES_MIN: usize = 64 << 10;
 
 /// Maximum page size of `ListLog`; a larger limit is capped.
@@ -536,7 +536,7 @@ impl Request {
 
     /// Returns whether this request or its response may occupy a slow link for long. A worker sends
     /// such requests on their own connection, so that they cannot delay its heartbeats.
-    pub(crate) fn is_bulky(&self) -> bool {
+    pub(crate) fn needs_separate_connection(&self) -> bool {
         matches!(self, Self::Reserve { .. }) || self.output_bytes() >= BULKY_BYTES_MIN
     }
 

@@ -17,7 +17,8 @@ use serde::Serialize;
 
 use crate::worker::guard_protocol::encode_frame;
 
-/// Maximum number of frames per write, and of frames that [`FrameWriter::defer`] holds back.
+/// Maximum number of frames per write, and of frames that [`FrameWriter::send_buffered`] holds
+/// back.
 const BATCH_MAX: usize = 32;
 
 /// A handle to the pipe. Clones share the queue.
@@ -85,7 +86,11 @@ impl FrameWriter {
 
     /// Like [`FrameWriter::send`], but holds the frame back until the next frame or flush. The
     /// reader then wakes once for both.
-    pub(super) fn defer(&self, value: &impl Serialize, queued_max: usize) -> io::Result<()> {
+    pub(super) fn send_buffered(
+        &self,
+        value: &impl Serialize,
+        queued_max: usize,
+    ) -> io::Result<()> {
         let mut queue = self.enqueue(value, queued_max)?;
         if queue.frames.len() >= BATCH_MAX.min(queued_max) {
             self.write(&mut queue);
@@ -204,7 +209,7 @@ mod tests {
         let (mut reader, pipe) = io::pipe().unwrap();
         let writer = FrameWriter::spawn(pipe.into(), "test").unwrap();
         let large = "x".repeat(1_500_000);
-        writer.defer(&"deferred", 2).unwrap();
+        writer.send_buffered(&"deferred", 2).unwrap();
         assert!(writer.try_send(&large, 2).unwrap());
         assert!(writer.try_send(&"queued", 2).unwrap());
         assert!(!writer.try_send(&"rejected", 2).unwrap());

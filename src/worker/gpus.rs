@@ -143,7 +143,7 @@ mod tests {
     use super::*;
     use crate::format::resources::parse_resource_flags;
 
-    fn mistake_for(flag: &str, inherited: Option<&[String]>) -> String {
+    fn warnings_for_flag(flag: &str, inherited: Option<&[String]>) -> String {
         misconfiguration_warnings(&parse_resource_flags(&[flag.into()]).unwrap(), inherited)
             .concat()
     }
@@ -152,7 +152,7 @@ mod tests {
     fn invalid_gpu_declaration_gets_a_suggestion() {
         for flag in ["gpu=0,", "gpu=0,0", "gpu=0-1,4-5", "gpu=GPU-8a2f,MIG-77", "mem=1G", "fpga=a"]
         {
-            assert_eq!(mistake_for(flag, None), "", "{flag}");
+            assert_eq!(warnings_for_flag(flag, None), "", "{flag}");
         }
         for (flag, right) in [
             ("gpu=all", "gpu=auto"),
@@ -165,12 +165,16 @@ mod tests {
             ("memory=1G", "name it mem"),
             ("ram=1G", "name it mem"),
         ] {
-            assert!(mistake_for(flag, None).contains(right), "{flag}: {}", mistake_for(flag, None));
+            assert!(
+                warnings_for_flag(flag, None).contains(right),
+                "{flag}: {}",
+                warnings_for_flag(flag, None)
+            );
         }
         let confined = ["2".to_owned(), "3".to_owned()];
-        assert!(mistake_for("gpu=0,1", Some(&confined)).contains("write gpu=2,3 "));
-        assert!(mistake_for("gpu=2", Some(&confined)).contains("as in gpu=2,3 "));
-        assert_eq!(mistake_for("gpu=3,", Some(&confined)), "");
+        assert!(warnings_for_flag("gpu=0,1", Some(&confined)).contains("write gpu=2,3 "));
+        assert!(warnings_for_flag("gpu=2", Some(&confined)).contains("as in gpu=2,3 "));
+        assert_eq!(warnings_for_flag("gpu=3,", Some(&confined)), "");
     }
 
     #[test]

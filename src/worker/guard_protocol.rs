@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn prolong_frames_mix_with_older_order_frames() {
+    fn lease_extensions_and_orders_decode_from_the_same_stream() {
         let (mut frames, prolong) = (Frames::default(), Prolong { fence: Fence(0), lease_ms: 1 });
         frames.push(&encode_frame(&prolong).unwrap());
         frames.push(&encode_frame(&Order::KillAll).unwrap());

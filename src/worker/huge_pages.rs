@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_are_disabled_here_but_not_for_commands() {
+    fn huge_pages_are_disabled_for_this_process_but_not_for_commands() {
         let before = setting_in_child(Command::output);
         assert!(before.ends_with("1\n"), "{before}");
         turn_off();

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_of_a_job_are_not_inherited() {
+    fn metadata_and_cron_variables_are_classified_as_job_specific() {
         let meta: Metadata = [("user-id", "7")].into_iter().collect();
         let cron = CronOrigin {
             name: "nightly".parse().unwrap(),

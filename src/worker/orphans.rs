@@ -50,7 +50,7 @@ pub(super) struct Orphans {
 impl Orphans {
     /// Kills the orphans and waits up to [`KILL_TIMEOUT`] for them to exit.
     pub(super) fn kill(&self) {
-        kill_all(|pid| self.contains(pid));
+        kill_matching_and_wait(|pid| self.contains(pid));
     }
 
     /// Returns whether `pid` is a live orphan. Reaps adopted zombies.
@@ -76,7 +76,7 @@ impl Orphans {
 pub(super) fn kill_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u32>)]) {
     let fences: BTreeSet<Fence> = commands.iter().map(|(fence, _)| *fence).collect();
     let groups = commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect_set();
-    kill_all(|pid| {
+    kill_matching_and_wait(|pid| {
         let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
         match proc::command_fence_under_guard(pid, name) {
             Some(fence) => fences.contains(&fence),
@@ -103,7 +103,7 @@ fn is_syscall_unavailable(error: Errno) -> bool {
 
 /// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
 /// killed processes, or `None` if some are still alive.
-fn kill_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
+fn kill_matching_and_wait(has: impl Fn(Pid) -> bool) -> Option<usize> {
     kill_matching_before_deadline(Moment::now().after(KILL_TIMEOUT), has)
 }
 
@@ -190,7 +190,8 @@ pub(super) fn kill_previous_guard_orphans(notes: &Path) -> bool {
     // This node may itself be a descendant of that guard.
     let own = getpid();
     let lives = |pid| proc::stat(pid).is_some_and(|stat| !stat.zombie);
-    let count = kill_all(|pid| pid != own && proc::descends_from(pid, name) && lives(pid));
+    let count =
+        kill_matching_and_wait(|pid| pid != own && proc::descends_from(pid, name) && lives(pid));
     if let Some(count @ 1..) = count {
         log::warn!("killed {count} processes that were still running from the node's previous run");
     }
@@ -220,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scan_that_outlasts_the_deadline_still_kills() {
+    fn matching_process_is_killed_even_after_the_scan_deadline() {
         let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
         let own = Pid::from_child(&child);
         // The child matches even as a zombie, like a process that cannot exit.

@@ -183,7 +183,7 @@ pub(crate) fn children() -> Vec<Pid> {
 
 /// Returns the children of any process, or nothing if it is gone.
 pub(super) fn children_of(pid: Pid) -> Vec<Pid> {
-    children_by_thread(pid).unwrap_or_else(|_| {
+    children_of_all_threads(pid).unwrap_or_else(|_| {
         match Path::new("/proc/thread-self/children").exists() {
             true => Vec::new(),
             false => children_by_scan(pid),
@@ -208,7 +208,7 @@ pub(super) fn adopted_and_thread_children() -> Vec<Pid> {
 }
 
 /// The kernel lists children per thread.
-fn children_by_thread(pid: Pid) -> io::Result<Vec<Pid>> {
+fn children_of_all_threads(pid: Pid) -> io::Result<Vec<Pid>> {
     let (pid, mut children) = (pid.as_raw_pid(), Vec::new());
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let path = thread?.path();

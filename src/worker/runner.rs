@@ -139,7 +139,7 @@ enum Message {
     Input(Input),
     Guard(u64, FromGuard),
     Started(u64, io::Result<Link>),
-    /// See [`Supervisor::limit_overrun`].
+    /// See [`Supervisor::set_shutdown_overrun_limit`].
     Overrun(Duration),
     /// The task drops the sender, which shows that it is running.
     Probe(oneshot::Sender<()>),
@@ -241,7 +241,7 @@ impl Runner {
         Ok(Self { inbox, status, grace, task })
     }
 
-    /// See [`Supervisor::limit_overrun`].
+    /// See [`Supervisor::set_shutdown_overrun_limit`].
     pub(crate) fn set_max_shutdown_overrun(&self, overrun: Duration) {
         tasks::block_on(deliver(&self.inbox, Message::Overrun(overrun)));
     }
@@ -385,7 +385,9 @@ impl Driver {
     fn handle_message(&mut self, message: Message) {
         let input = match message {
             Message::Input(input) => input,
-            Message::Overrun(overrun) => return self.supervisor.limit_overrun(overrun),
+            Message::Overrun(overrun) => {
+                return self.supervisor.set_shutdown_overrun_limit(overrun);
+            }
             Message::Probe(sender) => return drop(sender),
             Message::Guard(of, _) | Message::Started(of, _) if of != self.generation => return,
             Message::Guard(_, from) => {

@@ -14,7 +14,7 @@ const RUNNING_NAME: &CStr = c"running-step";
 const PROCESSES_MAX: usize = 4096;
 
 /// Marks this process as a running step.
-pub(crate) fn mark_running_step() {
+pub(crate) fn mark_process_as_step() {
     // Without the name, the step gets no more time than other processes.
     let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
 }

@@ -36,7 +36,9 @@ fn check_dir_with_timeout(dir: &Path, user: Option<&User>, remedy: &'static str)
 fn warn_if_unwritable(dir: &Path, user: Option<&User>, remedy: &str) {
     let why = match access(dir, Access::WRITE_OK) {
         Err(error) => error.to_string(),
-        Ok(()) if user.is_some_and(|user| is_denied(dir, user)) => "permission denied".into(),
+        Ok(()) if user.is_some_and(|user| mode_denies_write(dir, user)) => {
+            "permission denied".into()
+        }
         Ok(()) => return,
     };
     let uid = user.map_or(geteuid().as_raw(), User::uid);
@@ -49,7 +51,7 @@ fn warn_if_unwritable(dir: &Path, user: Option<&User>, remedy: &str) {
 
 /// Returns whether the directory's mode keeps another user from writing. If a group may write, the
 /// user is assumed to be a member, or to be in an access list.
-fn is_denied(dir: &Path, user: &User) -> bool {
+fn mode_denies_write(dir: &Path, user: &User) -> bool {
     let write_bits = |owner| if owner == user.uid() { 0o200 } else { 0o022 };
     dir.metadata().is_ok_and(|it| it.mode() & write_bits(it.uid()) == 0)
 }

@@ -54,7 +54,7 @@ fn check(object: &Value, what: &str) {
 }
 
 #[test]
-fn submits_are_compared_with_the_baseline_and_purged() {
+fn submit_bench_compares_with_the_baseline_and_leaves_no_pending_jobs() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench", 3, &["--slots", "0"]);
     let dir = scratch("bench-floor");

@@ -221,7 +221,7 @@ fn drain(addrs: &str, acks: &Receiver<JobId>) -> u64 {
 }
 
 #[test]
-fn triple_load_is_rejected_without_a_crash() {
+fn load_at_three_times_capacity_is_shed_without_a_crash() {
     let _machine = exclusive::machine();
     let machine = match long_run_secs() {
         Some(_) => Machine::monitored(),

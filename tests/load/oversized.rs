@@ -184,7 +184,7 @@ fn forms_are_bounded() {
 
 /// Each job is small enough to be parsed, but all requests together do not fit into memory.
 #[test]
-fn dense_lists_of_jobs_share_a_budget() {
+fn batches_with_many_json_values_cannot_exhaust_memory() {
     let _machine = exclusive::machine();
     let node = CappedNode::start();
     let job = format!(r#"{{"command":{}}}"#, list(r#""a""#, 20_000));

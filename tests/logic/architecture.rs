@@ -197,7 +197,7 @@ fn imported_files(source: &Source, files: &BTreeSet<&Path>) -> BTreeSet<PathBuf>
 }
 
 #[test]
-fn imports_are_found_in_folders_and_groups() {
+fn imports_resolve_to_files_including_grouped_use_statements() {
     let all = ["a/mod.rs", "a/b.rs", "a/c/mod.rs", "own/mod.rs"];
     let files = all.into_iter().map(Path::new).collect();
     for (text, expected) in [
@@ -256,7 +256,7 @@ fn released_api_types_are_used_only_through_the_compat_module() {
 }
 
 #[test]
-fn queue_tests_are_not_part_of_the_product() {
+fn queue_test_module_is_compiled_only_under_cfg_test() {
     let parent = sources().into_iter().find(|it| it.path == Path::new("queue/mod.rs")).unwrap();
     assert!(
         parent.text.contains("\n#[cfg(test)]\nmod tests;\n"),

@@ -329,7 +329,7 @@ fn submit_that_times_out_at_the_leader_has_an_unknown_outcome() {
 }
 
 #[test]
-fn unproposed_submit_times_out_definitely() {
+fn submit_that_times_out_before_it_is_proposed_is_a_definite_failure() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     world.receive_rejection(&addr, Refusal { unknown: false, ..Refusal::deadline_exceeded() });
@@ -495,7 +495,7 @@ fn rejection_by_every_node_fails_immediately() {
 }
 
 #[test]
-fn untargeted_transfer_is_not_retried() {
+fn leadership_transfer_without_a_target_is_not_retried() {
     let mut world = World::new(Request::TransferLeadership { to: None }, 1);
     let addr = world.sends_to();
     world.lose_connection(&addr, true);

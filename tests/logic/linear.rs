@@ -28,7 +28,7 @@ fn shape(seed: u64, operations: usize) -> Shape {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
-fn histories_of_a_real_machine_are_linearizable() {
+fn histories_of_the_real_state_machine_are_linearizable() {
     let began = Instant::now();
     let mut all = Checked::default();
     let count = histories();

@@ -240,7 +240,7 @@ impl SingleNode {
 /// Requests that drain the queue succeed, duplicates are recognized, and rejected jobs are not
 /// logged.
 #[test]
-fn leader_short_of_memory_rejects_new_jobs_and_drains() {
+fn leader_short_of_memory_rejects_new_jobs_but_lets_the_queue_drain() {
     let mut one = SingleNode::new();
     let job = one.job(500_000);
     let first = one.submit(job.clone()).unwrap();

@@ -290,7 +290,7 @@ fn abandoned_snapshot_keeps_no_payloads() {
 }
 
 #[test]
-fn payloads_of_failed_jobs_on_disk_ignore_the_memory_limit() {
+fn memory_limit_does_not_purge_failed_jobs_with_payloads_on_disk() {
     let mut node = Node::new(1 << 40);
     let mut change = LimitsChange::default();
     change.resident_bytes_max = Some(MIB);

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn blocking_one_direction_buffers_it_and_spares_the_other() {
+    fn one_way_block_buffers_data_while_the_other_direction_flows() {
         task::block_on(async {
             let proxies = Proxies::new(1).expect("ports");
             let node = TcpListener::bind(proxies.target(1)).await.expect("the node's port");

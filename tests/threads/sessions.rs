@@ -69,7 +69,7 @@ fn serve(outlets: &Outlets) -> usize {
 }
 
 #[test]
-fn each_request_ends_once_in_any_interleaving() {
+fn no_response_is_lost_or_duplicated_in_any_interleaving() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();
@@ -129,7 +129,7 @@ fn no_submit_misses_its_wakeup_in_any_interleaving() {
 }
 
 #[test]
-fn full_lane_rejects_immediately_without_blocking_other_lanes() {
+fn full_proposal_channel_rejects_immediately_without_blocking_reads() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();

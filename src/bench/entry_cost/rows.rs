@@ -33,7 +33,7 @@ pub(crate) const ROWS: [Row; 42] = [
         submit_members_cost,
         15_000,
     ),
-    ("SubmitJob", "each job depends on the next 64 jobs", submit_reversed_cost, 650),
+    ("SubmitJob", "each job depends on the next 64 jobs", submit_forward_references_cost, 650),
     ("SubmitJob", "one job, among commands with unmatched tags", submit_past_unmet_tags_cost, 50),
     (
         "SubmitJob",
@@ -193,7 +193,7 @@ fn submit_atomic_cost(jobs: u64) -> Cost {
     node.measure_worst_turn(|node| assert_all_accepted(&node.request(Request::SubmitAtomic(new))))
 }
 
-fn submit_reversed_cost(jobs: u64) -> Cost {
+fn submit_forward_references_cost(jobs: u64) -> Cost {
     let mut node = Node::new(Fixture::with_jobs((0..jobs).map(plain_job)));
     let count = BATCH_JOBS_MAX as u64;
     let new = (0..count).map(|at| {
@@ -301,7 +301,7 @@ fn submit_past_unmet_tags_cost(jobs: u64) -> Cost {
 
 /// Creates as many queues as an entry can hold reports. Each queue has two untagged jobs and a
 /// limit of 1. The jobs with unmatched tags are divided among the queues.
-fn limited_queues(jobs: u64) -> (Fixture, u64) {
+fn fixture_with_limited_queues(jobs: u64) -> (Fixture, u64) {
     let count = BATCH_JOBS_MAX as u64;
     let mut fixture = Fixture::new();
     for number in 0..count {
@@ -315,7 +315,7 @@ fn limited_queues(jobs: u64) -> (Fixture, u64) {
 }
 
 fn assign_limited_queues_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = limited_queues(jobs);
+    let (mut fixture, count) = fixture_with_limited_queues(jobs);
     fixture.start_jobs(1, WORKER_SLOTS_MAX, []);
     let mut node = Node::new(fixture);
     node.measure_worst_turn(|node| {
@@ -338,7 +338,7 @@ fn completion_report(node: &Node, number: u64) -> StatusUpdate {
 }
 
 fn report_cost(jobs: u64) -> Cost {
-    let (mut fixture, count) = limited_queues(jobs);
+    let (mut fixture, count) = fixture_with_limited_queues(jobs);
     fixture.start_jobs(1, WORKER_SLOTS_MAX, jobs..jobs + count);
     let mut node = Node::new(fixture);
     let updates = (jobs..jobs + count).map(|number| completion_report(&node, number)).collect();
@@ -505,7 +505,7 @@ fn retry_chain_cost(jobs: u64) -> Cost {
 }
 
 /// Returns a node with a fully occupied worker, and a request that cancels the worker's jobs.
-fn cancel_running_fixture(jobs: u64) -> (Node, Request) {
+fn busy_node_and_cancel_request(jobs: u64) -> (Node, Request) {
     let mut fixture = fixture_with_busy_workers(jobs, 1);
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     let count = jobs.min(WORKER_SLOTS_MAX.into()).min(WAIT_JOBS_MAX as u64);
@@ -513,7 +513,7 @@ fn cancel_running_fixture(jobs: u64) -> (Node, Request) {
 }
 
 fn confirmed_stop_cost(jobs: u64) -> Cost {
-    let (mut node, cancel) = cancel_running_fixture(jobs);
+    let (mut node, cancel) = busy_node_and_cancel_request(jobs);
     node.measure_worst_turn(|node| {
         node.request(cancel);
         assert!(!node.machine().stopping().is_empty());
@@ -521,7 +521,7 @@ fn confirmed_stop_cost(jobs: u64) -> Cost {
 }
 
 fn unconfirmed_stop_cost(jobs: u64) -> Cost {
-    let (mut node, cancel) = cancel_running_fixture(jobs);
+    let (mut node, cancel) = busy_node_and_cancel_request(jobs);
     node.request(cancel);
     node.measure_worst_turn(|node| {
         for _ in 0..20 {

@@ -147,15 +147,16 @@ impl DataDir {
         let (path, addr) = (self.disk.path(), addr.unwrap_or(ADDR));
         let notes = post_restore_notes(origin, &machine, &rebased);
         let staged = new_cluster::stage(&self.disk, origin, machine, node, addr);
-        let meta =
-            staged.and_then(|meta| self.restore_ownership().map(|()| meta)).map_err(|error| {
+        let meta = staged.and_then(|meta| self.set_owner_of_new_files().map(|()| meta)).map_err(
+            |error| {
                 // The staged files may have filled the disk. The next attempt removes any that
                 // remain.
                 new_cluster::discard(&self.disk).ok();
                 Failure::at_path(path, error).hint("The directory is unchanged")
-            })?;
+            },
+        )?;
         let committed = new_cluster::commit(&self.disk)
-            .and_then(|retired| self.restore_ownership().map(|()| retired));
+            .and_then(|retired| self.set_owner_of_new_files().map(|()| retired));
         let retired = committed
             .map_err(|error| Failure::at_path(path, error).hint("Run the same command again"))?;
         restrict_data_directory(path);
@@ -184,7 +185,7 @@ impl DataDir {
         }))
     }
 
-    fn restore_ownership(&self) -> io::Result<()> {
+    fn set_owner_of_new_files(&self) -> io::Result<()> {
         let names = self.disk.list()?;
         let mut new = names.iter().filter(|it| it.starts_with(STAGED) || it.starts_with(RETIRED));
         new.try_for_each(|name| inherit_owner(&self.disk.path().join(name)))

@@ -456,11 +456,13 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let mut times: Vec<Duration> =
         outcomes.iter().filter(|(.., is_good)| *is_good).map(|(_, at, ..)| *at).collect();
     times.sort_unstable();
-    let kept = check_jobs_exist(&client, &outcomes)?;
+    let kept = cancel_to_verify_jobs_exist(&client, &outcomes)?;
     client.close();
     looks.close();
-    let gaps: Option<Vec<f64>> =
-        kills.iter().map(|kill| Some(longest_gap(&times, *kill)?.as_secs_f64() * 1e3)).collect();
+    let gaps: Option<Vec<f64>> = kills
+        .iter()
+        .map(|kill| Some(longest_failover_gap(&times, *kill)?.as_secs_f64() * 1e3))
+        .collect();
     // A submit that failed after the last acknowledgement means that the last gap had no end.
     let ends_in_outage =
         outcomes.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
@@ -498,7 +500,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
 
 /// Returns the longest interval between consecutive acknowledgements that overlaps the failover
 /// after `kill`, or `None` if the sorted `times` do not surround the kill.
-fn longest_gap(times: &[Duration], kill: Duration) -> Option<Duration> {
+fn longest_failover_gap(times: &[Duration], kill: Duration) -> Option<Duration> {
     if *times.first()? > kill || *times.last()? <= kill {
         return None;
     }
@@ -532,7 +534,7 @@ fn is_healthy(client: &Client) -> bool {
 }
 
 /// Checks that every acknowledged job exists, and returns the job count.
-fn check_jobs_exist(
+fn cancel_to_verify_jobs_exist(
     client: &Client,
     outcomes: &[(JobId, Duration, Duration, bool)],
 ) -> Result<usize, Failure> {
@@ -553,7 +555,7 @@ mod tests {
 
     fn gap_ms(times_ms: &[u64], kill_ms: u64) -> Option<u128> {
         let times: Vec<Duration> = times_ms.iter().copied().map(Duration::from_millis).collect();
-        longest_gap(&times, Duration::from_millis(kill_ms)).map(|gap| gap.as_millis())
+        longest_failover_gap(&times, Duration::from_millis(kill_ms)).map(|gap| gap.as_millis())
     }
 
     #[test]

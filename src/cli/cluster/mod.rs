@@ -166,7 +166,7 @@ impl ClusterArgs {
 pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         ClusterVerb::Status(args) => run_status(args, session, out),
-        ClusterVerb::Leader => run_leader(session, out),
+        ClusterVerb::Leader => print_current_leader(session, out),
         ClusterVerb::Ready(args) => run_ready(args, session, out),
         ClusterVerb::Transfer(args) => run_transfer(args, session, out),
         ClusterVerb::Remove(args) => members::remove(args, session, out),
@@ -355,7 +355,7 @@ fn show(
     out.flush()
 }
 
-fn run_leader(session: &Session, out: &mut Out) -> Outcome {
+fn print_current_leader(session: &Session, out: &mut Out) -> Outcome {
     let status = session.status()?;
     let (Some(leader), true) = (status.leader, status.from_leader) else {
         return Err(Failure::new(Exit::Unreachable, "there is no leader"));

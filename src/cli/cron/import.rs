@@ -195,7 +195,7 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
     // Do the removals last, so that a run that fails halfway has removed nothing.
     let removals = gone.into_iter().map(|name| Step {
         line: None,
-        notes: plan.crons.get(&name).map(describe_previous).into_iter().collect(),
+        notes: plan.crons.get(&name).map(describe_cron_for_undo).into_iter().collect(),
         action: Action::Remove(name),
     });
     plan.steps.extend(removals);
@@ -413,7 +413,7 @@ impl<'a> Plan<'a> {
         Some(Step {
             line: Some(number),
             action: Action::Reject(why),
-            notes: vec![describe_previous(known)],
+            notes: vec![describe_cron_for_undo(known)],
         })
     }
 
@@ -475,7 +475,7 @@ impl<'a> Plan<'a> {
                 ));
             }
             (false, false) => {
-                notes.extend([format!("changed: {changes}"), describe_previous(known)])
+                notes.extend([format!("changed: {changes}"), describe_cron_for_undo(known)])
             }
         }
         notes.extend(
@@ -640,7 +640,7 @@ fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
 }
 
 /// Describes a cron that is overwritten or removed, so that a mistake can be undone.
-fn describe_previous(cron: &CronView) -> String {
+fn describe_cron_for_undo(cron: &CronView) -> String {
     let what = match &cron.body {
         Some(Body::Command(words)) => command_line(words),
         _ => format!("a payload for queue {}", cron.queue),

@@ -224,7 +224,7 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let needs = Need::of(&NewJob { id, queue, body, options }).into_iter().collect_set();
     let placing = Placing { replace: args.replace, source: None };
     let added = session.add_cron(cron, placing).map_err(|failure| {
-        with_retry_advice(failure, "added", "It is safe to repeat the command.", session)
+        with_unknown_outcome_advice(failure, "added", "It is safe to repeat the command.", session)
     })?;
     if session.json() {
         out.json(&AddedShape::new(&args.name, added))?;
@@ -297,7 +297,12 @@ fn body(args: &AddArgs) -> Result<Body, Failure> {
 }
 
 /// Adds advice to a failure if the outcome of the change is unknown.
-fn with_retry_advice(failure: Failure, done: &str, hint: &str, session: &Session) -> Failure {
+fn with_unknown_outcome_advice(
+    failure: Failure,
+    done: &str,
+    hint: &str,
+    session: &Session,
+) -> Failure {
     if failure.exit != Exit::Unknown {
         return failure;
     }
@@ -433,7 +438,7 @@ fn run_change(name: &CronName, change: CronChange, session: &Session, out: &mut 
     };
     let changed = session
         .change_cron(name, change)
-        .map_err(|failure| with_retry_advice(failure, done, &hint, session))?;
+        .map_err(|failure| with_unknown_outcome_advice(failure, done, &hint, session))?;
     let printed = if session.json() {
         let (next_ms, job) = (changed.next_ms.map(|at| Number(at.0)), changed.job);
         let job = job.map(|id| id.to_string());

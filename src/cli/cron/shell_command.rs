@@ -54,7 +54,7 @@ pub(in crate::cli) struct ShellCommand<'a> {
 
 impl<'a> ShellCommand<'a> {
     pub(in crate::cli) fn new(text: &'a str) -> Self {
-        let (path, program) = program(text).unwrap_or(("", "cron"));
+        let (path, program) = find_main_program(text).unwrap_or(("", "cron"));
         let has_path = |word: &str| split_commands(word).any(|part| part == path);
         let mut words = text.split_whitespace();
         let before = words.by_ref().take_while(|word| !has_path(word)).collect();
@@ -135,7 +135,7 @@ fn split_commands(command: &str) -> impl Iterator<Item = &str> {
 
 /// Finds the command's main program. Returns the path as written, and the file name without its
 /// extension.
-fn program(command: &str) -> Option<(&str, &str)> {
+fn find_main_program(command: &str) -> Option<(&str, &str)> {
     let is_preparation = |step: &&str| {
         matches!(
             step.split_whitespace().next(),

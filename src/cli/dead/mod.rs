@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::cli::arrays::{advice, element_counts};
 pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
-use crate::cli::jobs::{ASKED_AT_ONCE_MAX, report_unchanged, show_changed};
+use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_per_job};
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -410,7 +410,8 @@ fn apply_to_ids(
 ) -> Outcome {
     let applies_to =
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
-    let stopped = |failure: &Failure| report_unchanged(ids, deed.success_text(), failure, session);
+    let stopped =
+        |failure: &Failure| report_failure_per_job(ids, deed.success_text(), failure, session);
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
     let (mut outlines, mut arrays) = (Vec::new(), Vec::<JobView>::new());
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
@@ -448,7 +449,8 @@ fn apply_to_ids(
     let results = checks.into_iter().map(|check| {
         check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.resulting_status())
     });
-    let exit = show_changed(ids.iter().copied().zip(results), deed.failure_text(), session, out)?;
+    let exit =
+        print_status_changes(ids.iter().copied().zip(results), deed.failure_text(), session, out)?;
     for array in arrays.iter().filter(|array| changed.contains(&array.id)) {
         deed.report_elements(array, &elements, session);
     }

@@ -31,7 +31,7 @@ pub(super) fn warn_about_purged_inputs<'a>(
         if deadline.has_passed() {
             return Some("that would take too long".into());
         }
-        let read = ReadInputs::purged_count_only(id);
+        let read = ReadInputs::for_purged_count(id);
         match session.read_if_supported(Request::ReadInputs(read), None) {
             Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
                 "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \

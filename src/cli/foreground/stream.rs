@@ -110,7 +110,7 @@ impl<'a> OutputStreamer<'a> {
             }
             if job.status.is_final() {
                 self.print_rest(&job)?;
-                let stdout_problem = self.stdout_problem(&job);
+                let stdout_problem = self.stdout_damage_from_restart(&job);
                 return Ok(Streamed { job, stdout_problem, gap: self.gap });
             }
             if job.fence.is_none() && notice.has_passed() {
@@ -194,7 +194,7 @@ impl<'a> OutputStreamer<'a> {
 
     /// Returns how a restart has damaged stdout. Output that is gone matters only with a cursor or
     /// a step, because any other attempt prints it again.
-    fn stdout_problem(&self, job: &JobView) -> Option<&'static str> {
+    fn stdout_damage_from_restart(&self, job: &JobView) -> Option<&'static str> {
         if self.is_repeated {
             return Some("the stdout of more than one attempt was printed");
         }

@@ -19,7 +19,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::options::Tags;
 use crate::node::backups::Timetable;
 use crate::node::config::{Config, Elsewhere, Join};
-use crate::node::memory::warn_of_group_oom_kill;
+use crate::node::memory::warn_if_oom_kills_cgroup;
 use crate::node::prerequisites::{self, StartError};
 use crate::node::process;
 use crate::storage::identity::UNNAMED;
@@ -387,7 +387,7 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
         Some(Elsewhere::Other(text)) => log::warn!("{text}"),
     }
     if config.slots > 0 {
-        warn_of_group_oom_kill("Set --slots 0 and run jobs in workers with their own containers");
+        warn_if_oom_kills_cgroup("Set --slots 0 and run jobs in workers with their own containers");
     }
     Ok(process::run_with(config, requires_token, &equipment))
 }

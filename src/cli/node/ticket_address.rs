@@ -73,7 +73,7 @@ pub(super) fn advertised_address(
         first.filter(|first| first != value)
     };
     let moved = first_if_changed(LISTEN_RECORD, listen);
-    let moved = moved.map(|first| address_after_move(ticket_addr, &first, listen));
+    let moved = moved.map(|first| address_after_listen_change(ticket_addr, &first, listen));
     let first_entry = first_if_changed(ENTRY_RECORD, entry.as_ref().map_or("", |it| &it.addr));
     let entry = entry.filter(|_| first_entry.is_some());
     let entry = entry
@@ -99,7 +99,7 @@ fn read_recorded_address(path: &Path, ticket_addr: &str) -> Option<String> {
 }
 
 /// Returns the address of a node whose listen address has changed.
-fn address_after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
+fn address_after_listen_change(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
     let wildcard = listen.parse::<SocketAddr>().ok().filter(|addr| addr.ip().is_unspecified());
     match (wildcard, ticket_addr.rsplit_once(':')) {
         // A wildcard address specifies no host, so only the port can have changed.

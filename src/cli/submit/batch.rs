@@ -266,7 +266,7 @@ impl<'a> Sender<'a> {
         })
     }
 
-    fn clear_line(&mut self) {
+    fn clear_progress_line(&mut self) {
         if let Some(count) = &mut self.count {
             count.clear();
         }
@@ -288,7 +288,7 @@ impl<'a> Sender<'a> {
         if id != item.job.id
             && let Some(warning) = self.keys.look(item.line, &item.job, id, self.session)
         {
-            self.clear_line();
+            self.clear_progress_line();
             narrate(&format!("raftq: {warning}"));
         }
         self.accepted += 1;
@@ -296,7 +296,7 @@ impl<'a> Sender<'a> {
         if id == item.job.id
             && let Some(warning) = self.past_start_times.warning_for(item.line, &item.job)
         {
-            self.clear_line();
+            self.clear_progress_line();
             narrate(&format!("raftq: {warning}"));
         }
         if is_waited {
@@ -309,7 +309,7 @@ impl<'a> Sender<'a> {
 
     /// Reports a job that was rejected or whose outcome is unknown.
     fn record_rejected(&mut self, item: &Item, failure: &Failure) {
-        self.clear_line();
+        self.clear_progress_line();
         self.rejected_count += 1;
         self.worst_exit = worse(self.worst_exit, failure.exit);
         let (line, id, program) = (item.line, item.job.id, self.session.program());
@@ -325,7 +325,7 @@ impl<'a> Sender<'a> {
 
     /// Reports the ids of awaited jobs that have not been printed. Skips the first `shown` jobs.
     fn report_unprinted_ids(&mut self, shown: usize) {
-        self.clear_line();
+        self.clear_progress_line();
         for AwaitedJob { line, id } in self.awaited.iter().skip(shown) {
             narrate(&format!(
                 "raftq: line {line}: job {id} was accepted, but its result is unknown"
@@ -341,7 +341,7 @@ impl<'a> Sender<'a> {
         first: u64,
         last: u64,
     ) -> Failure {
-        self.clear_line();
+        self.clear_progress_line();
         let taken = self.accepted;
         if failure.exit == Exit::Unknown {
             chunk.iter().for_each(|item| self.record_rejected(item, &failure));

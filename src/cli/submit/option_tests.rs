@@ -94,7 +94,7 @@ fn describe(options: &Options) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn each_option_is_printed_copied_described_and_counted() {
+fn each_option_is_handled_by_flags_json_description_and_memory_size() {
     let grammar = Flags::command();
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();

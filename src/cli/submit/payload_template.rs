@@ -20,7 +20,7 @@ pub(super) enum PayloadTemplate {
 impl PayloadTemplate {
     /// Parses a template. Without one, the payload is the whole row.
     pub(super) fn new(template: Option<&str>, names: &[String]) -> Result<Self, String> {
-        let Some(template) = template else { return Self::row(names) };
+        let Some(template) = template else { return Self::for_whole_row(names) };
         let word = Word::new(template, names)?;
         let sample = word.fill_with(&vec!["0"; names.len()], |text, _, cell| {
             text.push_str(cell);
@@ -38,7 +38,7 @@ impl PayloadTemplate {
         }
     }
 
-    fn row(names: &[String]) -> Result<Self, String> {
+    fn for_whole_row(names: &[String]) -> Result<Self, String> {
         // Lines that end in a separator give unnamed last columns.
         let last_named = names.iter().rposition(|name| !name.is_empty());
         let names = last_named.and_then(|at| names.get(..=at)).unwrap_or(names);
@@ -94,7 +94,7 @@ fn unnamed_column_error(at: usize) -> String {
 }
 
 fn append_json(json: &mut String, column: &str, cell: &str) -> Result<(), String> {
-    if ends_in_string(json) {
+    if ends_inside_json_string(json) {
         let quoted = Value::from(cell).to_string();
         json.push_str(quoted.get(1..quoted.len() - 1).unwrap_or_default());
         return Ok(());
@@ -112,7 +112,7 @@ fn append_json(json: &mut String, column: &str, cell: &str) -> Result<(), String
 }
 
 /// Returns whether the start of a JSON text ends inside a string.
-fn ends_in_string(json: &str) -> bool {
+fn ends_inside_json_string(json: &str) -> bool {
     let (mut is_inside, mut is_escaped) = (false, false);
     for byte in json.bytes() {
         is_inside ^= byte == b'"' && !is_escaped;

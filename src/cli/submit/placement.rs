@@ -67,9 +67,9 @@ pub(super) static NO_PLACEMENT: Placement =
     Placement { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
 
 /// Warns about `--need cpu=500m` in any subcommand. The parsed value no longer has its unit.
-pub(in crate::cli) fn warn_about_need_units(matches: &ArgMatches) {
+pub(in crate::cli) fn warn_about_millicpu_units(matches: &ArgMatches) {
     if let Some((_, subcommand)) = matches.subcommand() {
-        warn_about_need_units(subcommand);
+        warn_about_millicpu_units(subcommand);
     }
     let Ok(Some(lists)) = matches.try_get_raw("need") else { return };
     for pair in lists.flat_map(|list| list.to_str().unwrap_or_default().split(',')) {

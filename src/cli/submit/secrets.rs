@@ -223,18 +223,23 @@ fn is_secret(name: &str, value: &str) -> bool {
     let text = value.to_ascii_lowercase();
     is_named && !value.is_empty() && !is_path()
         || SECRET_TEXTS.iter().any(|part| text.contains(part))
-        || suffixes_after_marks(&text, &SECRET_PARAMETERS).any(|rest| !is_harmless_parameter(rest))
-        || suffixes_after_marks(&text, &SECRET_HEADERS).any(|rest| !is_harmless_header(rest, &name))
-        || suffixes_after_marks(&text, &WEBHOOKS)
+        || text_after_each_marker(&text, &SECRET_PARAMETERS)
+            .any(|rest| !is_harmless_parameter(rest))
+        || text_after_each_marker(&text, &SECRET_HEADERS)
+            .any(|rest| !is_harmless_header(rest, &name))
+        || text_after_each_marker(&text, &WEBHOOKS)
             .any(|path| !["", "services", "services/"].contains(&path))
-        || has_secret_key(&text)
+        || has_quoted_secret_field(&text)
         || value.match_indices("://").any(|(at, _)| is_url_with_secret(value.split_at(at)))
         || value.split(' ').any(|word| is_user_password_at_host(word, &name))
         || value.len() >= TOKEN_BYTES_MIN && TOKEN_PREFIXES.iter().any(|it| value.starts_with(it))
 }
 
 /// Returns the rest of `text` after each occurrence of a mark.
-fn suffixes_after_marks<'a>(text: &'a str, marks: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
+fn text_after_each_marker<'a>(
+    text: &'a str,
+    marks: &'a [&'a str],
+) -> impl Iterator<Item = &'a str> {
     marks.iter().flat_map(move |mark| {
         text.match_indices(*mark).map(move |(at, found)| text.split_at(at + found.len()).1)
     })
@@ -322,7 +327,7 @@ fn is_toggle_or_small_count(value: &str) -> bool {
 }
 
 /// Finds `"password": "x"` and `'a.password'='x'`, also with escaped quotes.
-fn has_secret_key(text: &str) -> bool {
+fn has_quoted_secret_field(text: &str) -> bool {
     let text = text.replace([' ', '\t', '\n', '\\'], "").replace('\'', "\"");
     let mut separators = text.match_indices("\":\"").chain(text.match_indices("\"=\""));
     separators.any(|(at, separator)| {

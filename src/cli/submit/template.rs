@@ -232,16 +232,16 @@ fn find_interpreter(words: &[String]) -> Option<&str> {
         let last = between.last().map_or("", String::as_str);
         let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
             "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
-                is_only_flags_including(
+                are_all_flags_with_any_of(
                     &["c", "--command"],
                     &["o", "O", "--rcfile", "--init-file"],
                     between,
                 )
             }
-            "python" => is_only_flags_including(&["c"], &["W", "X"], between),
-            "perl" => is_only_flags_including(&["e", "E"], &["I"], between),
-            "ruby" => is_only_flags_including(&["e"], &["I", "r"], between),
-            "node" => is_only_flags_including(
+            "python" => are_all_flags_with_any_of(&["c"], &["W", "X"], between),
+            "perl" => are_all_flags_with_any_of(&["e", "E"], &["I"], between),
+            "ruby" => are_all_flags_with_any_of(&["e"], &["I", "r"], between),
+            "node" => are_all_flags_with_any_of(
                 &["e", "p", "--eval", "--print"],
                 &["r", "--require"],
                 between,
@@ -262,7 +262,7 @@ fn find_interpreter(words: &[String]) -> Option<&str> {
 /// Returns whether `words` contains only options, including at least one flag from `wanted`. The
 /// flags in `with_value` take a value, like `o` in `-euo pipefail -c`. Both lists use single
 /// letters for short flags.
-fn is_only_flags_including(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
+fn are_all_flags_with_any_of(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
     let (mut words, mut is_found) = (words.iter().peekable(), false);
     while let Some(word) = words.next() {
         if !word.starts_with(['-', '+']) {

@@ -78,7 +78,7 @@ fn excerpt(text: &str) -> String {
     shown
 }
 
-fn key(mine: &NewJob) -> String {
+fn unique_key_text(mine: &NewJob) -> String {
     let key = mine.options.as_ref().and_then(|options| options.unique.as_ref());
     key.map(ToString::to_string).unwrap_or_default()
 }
@@ -90,7 +90,7 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
     let mut description = match holder.as_ref().and_then(|holder| describe_difference(mine, holder))
     {
         Some(difference) => {
-            let (key, offer) = (key(mine), holder.as_ref().map_or("", replace_hint));
+            let (key, offer) = (unique_key_text(mine), holder.as_ref().map_or("", replace_hint));
             format!(
                 "the key '{key}' belongs to job {id}, {difference}: no new job was created{offer}"
             )
@@ -121,7 +121,7 @@ pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<Str
     let difference = describe_difference(mine, &holder)?;
     Some(format!(
         "The key '{}' belongs to job {id}, {difference}{}.",
-        key(mine),
+        unique_key_text(mine),
         replace_hint(&holder)
     ))
 }
@@ -163,7 +163,7 @@ impl Keys {
         let difference = describe_difference(mine, holder)?;
         self.differing += 1;
         (self.differing <= NAMED_MAX).then(|| {
-            let (key, offer) = (key(mine), replace_hint(holder));
+            let (key, offer) = (unique_key_text(mine), replace_hint(holder));
             format!(
                 "line {line}: the key '{key}' belongs to job {id}, {difference}: no new job was \
                  created{offer}"

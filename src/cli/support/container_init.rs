@@ -30,7 +30,7 @@ pub(in crate::cli) fn run_if_pid_1(
     args: &[OsString],
     grammar: fn() -> clap::Command,
 ) -> Option<ExitCode> {
-    if !getpid().is_init() || !runs_commands(args, grammar()) {
+    if !getpid().is_init() || !subcommand_spawns_jobs(args, grammar()) {
         return None;
     }
     let (name, rest) = args.split_first()?;
@@ -44,7 +44,7 @@ pub(in crate::cli) fn run_if_pid_1(
 
 /// Checks only the subcommand. The child process validates the other arguments and expands
 /// `--join`.
-fn runs_commands(args: &[OsString], grammar: clap::Command) -> bool {
+fn subcommand_spawns_jobs(args: &[OsString], grammar: clap::Command) -> bool {
     let matches = grammar.ignore_errors(true).try_get_matches_from(args);
     matches.is_ok_and(|it| it.subcommand_name().is_some_and(|verb| SUBCOMMANDS.contains(&verb)))
 }

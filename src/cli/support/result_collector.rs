@@ -125,7 +125,7 @@ impl Collector {
     /// state. Returns `None` after the last job.
     pub(in crate::cli) fn next(&self) -> Result<Option<Collected>, Failure> {
         let next = self.shared.wait_for(|State { waiting, end }| {
-            let next = waiting.pop_final();
+            let next = waiting.pop_front_if_final();
             if next.is_some() || waiting.is_drained() {
                 return Some(Ok(next));
             }

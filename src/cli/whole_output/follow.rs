@@ -56,7 +56,7 @@ impl<'a> Follower<'a> {
                 self.position = Some(Position::start(self.id, *fence));
             }
             Heard::Bytes(_) if skips_excerpt => return Ok(()),
-            Heard::Bytes(bytes) => self.move_to(offset.saturating_add(bytes.len() as u64)),
+            Heard::Bytes(bytes) => self.set_read_offset(offset.saturating_add(bytes.len() as u64)),
             Heard::Dropped(count) if self.may_have_output_files() => {
                 return self.show_until(offset.saturating_add(*count), show);
             }
@@ -80,7 +80,7 @@ impl<'a> Follower<'a> {
         })
     }
 
-    fn move_to(&mut self, offset: u64) {
+    fn set_read_offset(&mut self, offset: u64) {
         self.position.iter_mut().for_each(|position| position.offset = offset);
     }
 
@@ -114,7 +114,7 @@ impl<'a> Follower<'a> {
             self.is_incomplete = true;
             let offset = self.position.map_or(0, |position| position.offset);
             show(Heard::Dropped(end - offset))?;
-            self.move_to(end);
+            self.set_read_offset(end);
         }
         Ok(())
     }

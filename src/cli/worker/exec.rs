@@ -19,7 +19,7 @@ use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
 use crate::phrases::NOT_BEGUN;
 use crate::storage::identity::LOCK;
-use crate::storage::permissions::{restrict_worker_files, write_permission_advice};
+use crate::storage::permissions::{restrict_worker_files, unwritable_dir_advice};
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -55,7 +55,7 @@ pub fn look_up(program: &str) -> Result<(), String> {
 pub(crate) fn lock_dir(dir: &Path) -> Result<File, String> {
     let failed = |error: std::io::Error| {
         let advice =
-            write_permission_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
+            unwritable_dir_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
         format!("--data {}: {error}{advice}", dir.display())
     };
     // Job output is private.
@@ -73,7 +73,7 @@ pub(crate) fn lock_dir(dir: &Path) -> Result<File, String> {
 
 pub(crate) struct ExecHost {
     client: Client,
-    /// See [`Request::is_bulky`].
+    /// See [`Request::needs_separate_connection`].
     bulk_client: Client,
     is_verbose: bool,
     /// The job, attempt and start time of each running command, for logging. The map has at most
@@ -105,7 +105,9 @@ impl Host for ExecHost {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, Error>> {
-        let client = if request.is_bulky() { &self.bulk_client } else { &self.client }.clone();
+        let client =
+            if request.needs_separate_connection() { &self.bulk_client } else { &self.client }
+                .clone();
         async move { client.call(request, CallOptions::timeout(timeout)).await }.boxed()
     }
 

@@ -38,7 +38,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::memory::{process_tree_limit_bytes, warn_of_group_oom_kill};
+use crate::node::memory::{process_tree_limit_bytes, warn_if_oom_kills_cgroup};
 use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
@@ -489,7 +489,7 @@ fn start_failure(why: String) -> Failure {
 fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) -> Outcome {
     check(options)?;
     let (args, flags) = (&options.args, options.commands.flags()?);
-    warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
+    warn_if_oom_kills_cgroup("Use --slots 1, or limit the command's memory");
     let _lock = args.data.as_deref().map(lock_dir).transpose().map_err(start_failure)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),

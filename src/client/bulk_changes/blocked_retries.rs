@@ -36,7 +36,7 @@ type Dependents = BTreeMap<JobId, Vec<(JobId, bool)>>;
 impl Client {
     /// Returns the jobs to leave out of a retry of `listed`, each with an explanation. Such a job
     /// is in an ordered group, and would wait for a failed or cancelled job that is not retried.
-    pub(crate) async fn blocked_retries(
+    pub(crate) async fn retries_that_would_block_groups(
         &self,
         listed: &[Outline],
     ) -> Result<BTreeMap<JobId, String>, Error> {

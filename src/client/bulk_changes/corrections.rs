@@ -76,7 +76,7 @@ impl Client {
     }
 
     /// Like [`Client::retry_with_elements`], but looks for the arrays among `ids` itself.
-    pub(crate) async fn retry_corrected(
+    pub(crate) async fn find_elements_and_retry(
         &self,
         ids: &[JobId],
         correction: &Correction,

@@ -104,7 +104,10 @@ impl Client {
         }
         match self.change_in_one_entry(action, ids).await {
             // The searches for cycles are too much work for one entry.
-            Err(error) if action.is_ordered_retry() && has_code(&error, Code::InvalidArgument) => {
+            Err(error)
+                if action.is_retry_after_prerequisites()
+                    && has_code(&error, Code::InvalidArgument) =>
+            {
                 Ok(None)
             }
             // A bulk operation rejects only the jobs that the token may not change.

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_are_retried_first_once_the_level_supports_ordering() {
+    fn dependents_are_retried_first_from_the_ordering_feature_level() {
         let jobs = [
             Options::default(),
             after(0, AfterFailed::Fail),

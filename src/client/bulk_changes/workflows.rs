@@ -38,11 +38,11 @@ impl Client {
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
-        self.retry_workflow_with_callback(id, |_| {}).await
+        self.retry_workflow_with_observer(id, |_| {}).await
     }
 
     /// Like [`Client::retry_workflow`], and passes each retried job to `retried`.
-    pub(crate) async fn retry_workflow_with_callback(
+    pub(crate) async fn retry_workflow_with_observer(
         &self,
         id: JobId,
         mut retried: impl FnMut(JobId),
@@ -74,11 +74,11 @@ impl Client {
     /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call
     /// can be repeated.
     pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
-        self.cancel_workflow_with_callback(id, |_| {}).await
+        self.cancel_workflow_with_observer(id, |_| {}).await
     }
 
     /// Like [`Client::cancel_workflow`], and passes each cancelled job to `cancelled`.
-    pub(crate) async fn cancel_workflow_with_callback(
+    pub(crate) async fn cancel_workflow_with_observer(
         &self,
         id: JobId,
         mut cancelled: impl FnMut(JobId),

@@ -41,13 +41,13 @@ pub(in crate::client) async fn call_with_hedging<F: Future<Output = Result<Reply
         spare.dial_all();
         // A new connection may be rejected for a changed token, while the old one is still valid.
         let Ok(reply) = call(Arc::clone(&spare)).await else { return pending().await };
-        pool.replace_connections_from(&spare);
+        pool.replace_connections_with(&spare);
         reply
     };
     match select(pin!(call(Arc::clone(pool))), pin!(backup)).await {
         Either::Left((result, _)) => {
             if result.is_ok() && was_silent.load(Ordering::Relaxed) {
-                *pool.last_false_silence_alarm() = Some(clock::now());
+                *pool.last_spurious_silence_timeout() = Some(clock::now());
             }
             result
         }
@@ -61,7 +61,7 @@ async fn wait_for_unanswered_ping(pool: &Pool) {
         tasks::sleep(PING_TIMEOUT).await;
         let now = clock::now();
         let is_slow =
-            pool.last_false_silence_alarm().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
+            pool.last_spurious_silence_timeout().is_some_and(|at| now < at.after(SLOW_PING_PERIOD));
         let until = now.after(if is_slow { SLOW_PING_TIMEOUT } else { PING_TIMEOUT });
         let busy = pool.busy_connections();
         let pings =

@@ -232,7 +232,7 @@ impl Call {
             return Reached::Elsewhere;
         }
         self.record_try(addr, now);
-        Reached::Send { until: try_deadline(&self.request, now).min(self.deadline) }
+        Reached::Send { until: deadline_for_one_try(&self.request, now).min(self.deadline) }
     }
 
     fn record_try(&mut self, addr: &Addr, now: Moment) {
@@ -272,7 +272,7 @@ impl Call {
 
     /// Ends the call because the nodes are rejecting the credentials, or the request is withdrawn.
     /// The outcome of an earlier attempt may still be unknown.
-    pub(crate) fn fail_rejected(
+    pub(crate) fn fail_with_rejection(
         &mut self,
         cluster: &Cluster,
         refusal: Refusal,
@@ -469,7 +469,7 @@ impl Call {
 }
 
 /// Returns when a try that starts at `now` times out.
-pub(super) fn try_deadline(request: &Request, now: Moment) -> Moment {
+pub(super) fn deadline_for_one_try(request: &Request, now: Moment) -> Moment {
     now.after(match wait_ms(request) {
         Some(wait_ms) => RESPONSE_TIMEOUT.saturating_add(Duration::from_millis(wait_ms)),
         None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIMEOUT,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::client::call::decisions::{Call, Reached, Step, try_deadline};
+use crate::client::call::decisions::{Call, Reached, Step, deadline_for_one_try};
 use crate::client::call::forwarding::Forwarding;
 use crate::client::call::known_nodes::Addr;
 use crate::client::call::request_info::{is_valid_reply, needs_leader};
@@ -65,7 +65,7 @@ pub(in crate::client) async fn call(
         let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
         return Box::pin(Driver::new(pool, call, only, may_forward, began).run(began)).await;
     };
-    let until = try_deadline(&request, began).min(deadline);
+    let until = deadline_for_one_try(&request, began).min(deadline);
     let retries = match leader.request(&request, direct_route(may_forward), until, deadline).await {
         RequestOutcome::Response(reply)
             if !matches!(reply, Reply::Refused(_)) && is_valid_reply(&request, &reply) =>
@@ -154,7 +154,7 @@ impl<'a> Driver<'a> {
         let deadline = self.call.deadline();
         loop {
             if let Some(refusal) = self.veto.and_then(Veto::refusal) {
-                return Err(self.call.fail_rejected(&self.pool.cluster(), refusal, now));
+                return Err(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
             }
             if self.pool.is_closed() {
                 self.call.closed();
@@ -277,7 +277,11 @@ impl<'a> Driver<'a> {
             {
                 if let Some(rejection) = pool.rejection_by(&hint.addr, self.started_at) {
                     if self.start_or_read_rejection_timer(now) >= ELECTION_GRACE {
-                        return Some(Err(self.call.fail_rejected(&pool.cluster(), rejection, now)));
+                        return Some(Err(self.call.fail_with_rejection(
+                            &pool.cluster(),
+                            rejection,
+                            now,
+                        )));
                     }
                     if self.may_forward {
                         // A follower on this host can identify the caller by uid, but the leader
@@ -294,9 +298,9 @@ impl<'a> Driver<'a> {
 
     /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
     fn on_unreachable(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
-        match self.credential_rejection_verdict() {
+        match self.auth_rejection_and_retry_time() {
             Some((refusal, grace)) if self.start_or_read_rejection_timer(now) >= grace => {
-                return Some(self.call.fail_rejected(&self.pool.cluster(), refusal, now));
+                return Some(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
             }
             Some(_) => {}
             None => self.rejected_at = None,
@@ -311,7 +315,7 @@ impl<'a> Driver<'a> {
 
     /// Returns a rejection and a time limit for retries, if enough nodes have rejected the current
     /// credentials.
-    fn credential_rejection_verdict(&self) -> Option<(Refusal, Duration)> {
+    fn auth_rejection_and_retry_time(&self) -> Option<(Refusal, Duration)> {
         let nodes = match &self.pinned_node {
             Some(only) => vec![only.clone()],
             None => self.pool.cluster().distinct_nodes(),
@@ -340,7 +344,7 @@ impl<'a> Driver<'a> {
             return error;
         }
         if matches!(error, Error::Unreachable(_))
-            && let Some((refusal, _)) = self.credential_rejection_verdict()
+            && let Some((refusal, _)) = self.auth_rejection_and_retry_time()
         {
             return Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         }

@@ -103,7 +103,7 @@ struct State {
 impl State {
     /// Schedules a check for timeouts at `until` or earlier. Returns `true` if the caller must wake
     /// the task.
-    fn schedule_check(&mut self, until: Moment) -> bool {
+    fn schedule_timeout_check(&mut self, until: Moment) -> bool {
         // After an idle period, an immediate check restarts the silence timer.
         let next_check_at =
             Some(self.next_check_at.map_or(Moment(0), |next_check_at| next_check_at.min(until)));
@@ -233,7 +233,7 @@ impl Shared {
         let until = now.after(PACING_MAX.min(until.since(now) / 4));
         // Join the queue first, so that a concurrent `expire` cannot discard the scheduled check.
         let permit = self.proposals.acquire(until);
-        if self.state().schedule_check(until) {
+        if self.state().schedule_timeout_check(until) {
             self.task.wake();
         }
         permit.await
@@ -271,7 +271,7 @@ impl Shared {
         waiting.callers.push(Caller { until, deadline: until, responder: Some(answer) });
         waiting.merged += 1;
         state.merged += 1;
-        let is_sooner = state.schedule_check(until);
+        let is_sooner = state.schedule_timeout_check(until);
         drop(guard);
         if is_sooner {
             self.task.wake();
@@ -297,7 +297,7 @@ impl Shared {
         let callers = vec![Caller { until, deadline, responder: Some(answer) }];
         state.waiting.insert(corr, PendingRequest { was_sent: false, callers, merged: 0 });
         state.outbox.push_back(Outgoing { corr, requests: vec![Arc::clone(request)], route });
-        let is_sooner = state.schedule_check(until);
+        let is_sooner = state.schedule_timeout_check(until);
         let former = state.writer;
         if former == Writer::Idle {
             let is_alone = state.waiting.len() == 1 && !state.expects_burst;

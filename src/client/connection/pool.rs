@@ -97,12 +97,12 @@ impl Pool {
         })
     }
 
-    pub(crate) fn last_false_silence_alarm(&self) -> MutexGuard<'_, Option<Moment>> {
+    pub(crate) fn last_spurious_silence_timeout(&self) -> MutexGuard<'_, Option<Moment>> {
         self.last_false_alarm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.
-    pub(crate) fn replace_connections_from(&self, spare: &Self) {
+    pub(crate) fn replace_connections_with(&self, spare: &Self) {
         let mut open = spare.slots().clone();
         open.retain(|_, slot| matches!(slot, Slot::Connected(_)));
         let mut slots = self.slots();

@@ -172,7 +172,10 @@ impl Ticket {
 
     /// Takes the jobs for a request that this submit, which must be first, shares with later ones.
     /// The caller must pass each number to [`SubmitOrder::resolve`]. Returns `None` if it is alone.
-    pub(super) fn take_shared_jobs(&self, bytes_max: usize) -> Option<Vec<(u64, NewJob)>> {
+    pub(super) fn take_jobs_to_send_together(
+        &self,
+        bytes_max: usize,
+    ) -> Option<Vec<(u64, NewJob)>> {
         let mut state = self.order.state();
         let jobs = Some(state.jobs_for_shared_request(self.number, bytes_max))
             .filter(|it| it.len() > 1)?;

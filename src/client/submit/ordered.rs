@@ -44,7 +44,8 @@ impl Client {
                     WaitOutcome::Resolved(result) => return result.map(Reply::Submitted),
                 }
                 // Alone, a rejected job is retried with the usual backoff.
-                let shared = if has_shared { None } else { ticket.take_shared_jobs(BATCH_BYTES) };
+                let shared =
+                    if has_shared { None } else { ticket.take_jobs_to_send_together(BATCH_BYTES) };
                 let Some(jobs) = shared else { break };
                 has_shared = true;
                 // The other submits need the response even if this one is dropped.

@@ -16,7 +16,7 @@ use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::ledger::Ledger;
 use crate::client::worker::scope::Caller;
-use crate::jobs::checkpoints::limits::{duplicate_name_error, name_error, totals_error};
+use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error, name_error};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error,
 };
@@ -196,7 +196,7 @@ impl Context {
     /// Saves a value, even if this future is dropped.
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
         if let Some(fault) =
-            write.validation_error().or_else(|| self.limit_error_without_cluster(&write))
+            write.validation_error().or_else(|| self.totals_error_in_test_mode(&write))
         {
             return Err(Failure::final_(fault));
         }
@@ -227,12 +227,12 @@ impl Context {
     }
 
     /// Enforces the limits of a whole job if there is no cluster to do so.
-    fn limit_error_without_cluster(&self, write: &CheckpointWrite) -> Option<String> {
+    fn totals_error_in_test_mode(&self, write: &CheckpointWrite) -> Option<String> {
         let InputSource::Fixed(_) = self.source() else { return None };
         let state = self.ledger().state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);
         let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
-        totals_error(&write.name, others.count() + 1, bytes + write.value.len())
+        job_totals_limit_error(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
     fn check_not_abandoned(&self) -> Result<(), Failure> {

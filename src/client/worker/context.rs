@@ -212,7 +212,7 @@ impl ContextHandle {
     /// Ends the grace period, and returns what the shutdown has to wait for.
     pub(super) fn stop_accepting_steps(&self) -> Steps {
         match self.state.scope.close() {
-            Steps::Running if !self.state.details.may_end_between_steps() => Steps::Idle,
+            Steps::Running if !self.state.details.can_release_between_steps() => Steps::Idle,
             steps @ (Steps::Unused | Steps::Idle | Steps::Running) => steps,
         }
     }
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn leased_handler_outlives_the_lease_of_its_worker() {
+    fn extended_job_lease_survives_worker_lease_expiry() {
         let (context, hold, _woken) = context();
         hold.extend_lease(300_000);
         context.state.lease.set(clock::now());

@@ -83,13 +83,14 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn counts(self) -> Self {
-        Self { next: self.next.with_counts_key(true).unwrap_or(self.next), ..self }
+        Self { next: self.next.with_counts_flag(true).unwrap_or(self.next), ..self }
     }
 
     /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
     /// free, so the worker counts the attempts itself.
     pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
-        let Some(ms) = self.next.retry_after_ms().filter(|_| self.next.is_counted()) else {
+        let Some(ms) = self.next.retry_after_ms().filter(|_| self.next.is_delay_using_attempt())
+        else {
             return self;
         };
         let next = if job.retries_left() == 0 {
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn counted_delay_is_emulated_by_the_worker_on_an_older_cluster() {
+    fn worker_enforces_retry_limit_for_delays_on_older_clusters() {
         let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
         assert_eq!(failure.next(), NextStep::CountedHoldGroup(7));
         for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {

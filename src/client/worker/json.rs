@@ -131,7 +131,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
             Some(handler) => handler(context, payload),
             None => {
                 let why = format!("{NOT_UNDERSTOOD}know the task {name}");
-                fail_immediately(decline_job_failure(why))
+                fail_immediately(failure_to_decline_job(why))
             }
         }
     })
@@ -139,7 +139,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
 
 /// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
 /// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
-fn decline_job_failure(why: String) -> Failure {
+fn failure_to_decline_job(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }
 
@@ -207,7 +207,7 @@ async fn decode_argument<A: DeserializeOwned>(
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => decline_job_failure(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
+        true => failure_to_decline_job(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }

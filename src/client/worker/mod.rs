@@ -430,7 +430,7 @@ impl WorkerLoop {
             self.lease.set(protocol.lease_end());
             let now = clock::now();
             for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.has_stopped(now)) {
-                protocol.on_log(fence, weak.log());
+                protocol.record_abandoned_handler_log(fence, weak.log());
                 protocol.on_stopped(fence);
             }
             if protocol.is_grace_over(now) {
@@ -442,8 +442,11 @@ impl WorkerLoop {
             for order in protocol.step(now) {
                 match order {
                     DriverAction::Call { tag, request, timeout } => {
-                        let client =
-                            if request.is_bulky() { &self.bulk_client } else { &self.client };
+                        let client = if request.needs_separate_connection() {
+                            &self.bulk_client
+                        } else {
+                            &self.client
+                        };
                         let client = client.clone();
                         let options = CallOptions::timeout(timeout);
                         calls.push(
@@ -562,7 +565,7 @@ impl WorkerLoop {
             }
             let weak = running.context.weak_handle();
             // The handler may not stop before the attempt is reported.
-            protocol.on_log(fence, weak.log());
+            protocol.record_abandoned_handler_log(fence, weak.log());
             self.abandoned.insert(fence, weak);
         }
     }

@@ -110,7 +110,7 @@ impl WorkerProtocol {
     }
 
     /// Records an abandoned handler's log, for the attempt's report.
-    pub(crate) fn on_log(&mut self, fence: Fence, log: Verdict) {
+    pub(crate) fn record_abandoned_handler_log(&mut self, fence: Fence, log: Verdict) {
         if let Some(ending) = self.stopping.get_mut(&fence) {
             ending.log = Some(log);
         }
@@ -193,7 +193,7 @@ impl WorkerProtocol {
         if let Some(at) = self.session.waiting.iter().position(|it| it.assignment.fence == fence)
             && let Some(waiting) = self.session.waiting.remove(at)
         {
-            self.return_waiting(&waiting.assignment, "the cluster took it from its worker");
+            self.give_back_waiting_job(&waiting.assignment, "the cluster took it from its worker");
         }
         match why {
             Abandoned::Cancelled => self.abandon(fence, Interruption::Cancelled, None),

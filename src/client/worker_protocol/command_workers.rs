@@ -96,7 +96,7 @@ impl WorkerProtocol {
     }
 
     /// Returns the other unacknowledged reports, which an earlier release would misread.
-    pub(crate) fn unreported_non_plain_reports(&self) -> Vec<AttemptReport> {
+    pub(crate) fn unacked_reports_with_extras(&self) -> Vec<AttemptReport> {
         self.pending_reports().filter(|report| !report.is_plain()).cloned().collect()
     }
 

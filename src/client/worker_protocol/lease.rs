@@ -353,7 +353,7 @@ impl WorkerProtocol {
     }
 
     pub(super) fn advance_to_next_incarnation(&mut self, named: Option<Incarnation>) {
-        self.return_all_waiting("its worker lost contact with the leader");
+        self.give_back_all_waiting_jobs("its worker lost contact with the leader");
         self.incarnation = self.incarnation.next(named, self.rng.u64(..));
         self.session = Session::default();
     }

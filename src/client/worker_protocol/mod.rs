@@ -381,7 +381,7 @@ impl WorkerProtocol {
                 self.reassign_not_before.filter(|end| now < *end && is_awaited());
             self.abandon_timed_out(now);
             self.report_overdue_handlers(now);
-            self.start_waiting(now);
+            self.start_waiting_jobs(now);
             self.end_crashed_incarnation();
             self.send_progress(now);
             self.move_job_returns_to_outbox(now);
@@ -392,7 +392,7 @@ impl WorkerProtocol {
                 None if self.is_registered() => self.long_poll_for_jobs(now),
                 None => self.register(now),
             }
-            self.release_unreported(now);
+            self.send_pending_job_releases(now);
             self.send_heartbeat_if_due(now);
         }
         std::mem::take(&mut self.actions)

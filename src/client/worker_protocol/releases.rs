@@ -19,13 +19,13 @@ impl WorkerProtocol {
     pub(crate) fn on_not_started(&mut self, fence: Fence, why: &str) {
         self.abandoned += u64::from(self.running.contains_key(&fence));
         if let Some(attempt) = self.remove(fence) {
-            self.return_unstarted(fence, &attempt, why);
+            self.give_back_unstarted_job(fence, &attempt, why);
         }
     }
 
     /// Returns a job that was waiting for a slot.
-    pub(super) fn return_waiting(&mut self, assignment: &Attempt, why: &str) {
-        self.return_unstarted(
+    pub(super) fn give_back_waiting_job(&mut self, assignment: &Attempt, why: &str) {
+        self.give_back_unstarted_job(
             assignment.fence,
             &AttemptState::new(assignment, self.incarnation),
             why,
@@ -34,7 +34,12 @@ impl WorkerProtocol {
 
     /// Returns a job that never started. A release is enough for an ordinary job. It would fail an
     /// at-most-once job, and would not reach a leased attempt whose incarnation has ended.
-    pub(super) fn return_unstarted(&mut self, fence: Fence, attempt: &AttemptState, why: &str) {
+    pub(super) fn give_back_unstarted_job(
+        &mut self,
+        fence: Fence,
+        attempt: &AttemptState,
+        why: &str,
+    ) {
         if attempt.is_at_most_once || attempt.overtime().is_some() {
             self.report_unstarted(fence, attempt, why);
         } else if attempt.received_by == self.incarnation || self.supports_leases {
@@ -75,7 +80,7 @@ impl WorkerProtocol {
     }
 
     /// Releases jobs that have no report.
-    pub(super) fn release_unreported(&mut self, now: Moment) {
+    pub(super) fn send_pending_job_releases(&mut self, now: Moment) {
         let is_needed = !self.session.released.is_empty() && !self.deregister_backoff.in_flight;
         if !self.may_return_jobs() || !is_needed || !self.session.release_backoff.try_begin(now) {
             return;

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn thousandths_of_a_processor_are_accepted_with_a_warning() {
+    fn millicpu_suffix_parses_as_mebibytes_with_a_warning() {
         for (name, amount) in [("cpu", "500m"), ("cpus", " 1500M"), ("cpu_cores", "0.5m")] {
             assert!(millicpu_warning(name, amount).unwrap().contains("thousandths"), "{name}");
         }
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_is_declared_once() {
+    fn duplicate_resource_declaration_is_rejected() {
         assert!(
             parse_resource_flags(&["gpu=0,".into(), "gpu=1,".into()])
                 .unwrap_err()

@@ -85,8 +85,8 @@ schemas! {
     CronName as "CronName" = |_| text("A cron's name.", NAME);
     Tag as "Tag" = |_| text("A worker's label, such as `gpu` or `zone=a`.", TAG);
     Tags = |generator| list::<Tag>(generator, TAGS_MAX);
-    UniqueKey = |_| label(Self::BYTES_MAX);
-    GroupName = |_| label(Self::BYTES_MAX);
+    UniqueKey = |_| printable_string_schema(Self::BYTES_MAX);
+    GroupName = |_| printable_string_schema(Self::BYTES_MAX);
 
     Duration as "Duration" = |_| text(
         "A duration, such as `500ms`, `30s`, `1.5h` or `1h30m`.",
@@ -95,7 +95,7 @@ schemas! {
     Pause = |generator| generator.subschema_for::<Duration>();
     Span = |generator| generator.subschema_for::<Duration>();
     LeaseText = |generator| json_schema!({
-        "anyOf": [generator.subschema_for::<Duration>(), names(&["auto"])],
+        "anyOf": [generator.subschema_for::<Duration>(), string_enum_schema(&["auto"])],
     });
     At = |_| json_schema!({ "type": "string", "examples": ["2026-11-27T10:00:00Z"] });
     Priority = |_| integer(PRIORITY_MAX.into());
@@ -129,15 +129,15 @@ schemas! {
         ],
     });
 
-    Status as "Status" = |_| names(&Self::ALL.map(Self::as_str));
-    AfterFailed as "AfterFailed" = |_| names(&Self::ALL.map(Self::as_str));
-    UniqueUntil as "UniqueUntil" = |_| names(&[Self::Finished, Self::Started].map(Self::as_str));
-    Missed as "Missed" = |_| names(&Self::ALL.map(Self::as_str));
-    Intake as "IntakeMode" = |_| names(&Self::ALL.map(Self::as_str));
-    Code as "ErrorCode" = |_| names(&Self::ALL.map(Self::as_str));
+    Status as "Status" = |_| string_enum_schema(&Self::ALL.map(Self::as_str));
+    AfterFailed as "AfterFailed" = |_| string_enum_schema(&Self::ALL.map(Self::as_str));
+    UniqueUntil as "UniqueUntil" = |_| string_enum_schema(&[Self::Finished, Self::Started].map(Self::as_str));
+    Missed as "Missed" = |_| string_enum_schema(&Self::ALL.map(Self::as_str));
+    Intake as "IntakeMode" = |_| string_enum_schema(&Self::ALL.map(Self::as_str));
+    Code as "ErrorCode" = |_| string_enum_schema(&Self::ALL.map(Self::as_str));
     // Later releases add kinds of events, which must not break a generated client.
     What = |_| json_schema!({
-        "anyOf": [names(&Self::ALL.map(Self::as_str)), { "type": "string" }],
+        "anyOf": [string_enum_schema(&Self::ALL.map(Self::as_str)), { "type": "string" }],
     });
 }
 
@@ -170,7 +170,7 @@ fn text(description: &str, pattern: &str) -> Schema {
 }
 
 /// Describes text without control characters. JSON Schema can limit only characters, not bytes.
-fn label(bytes_max: usize) -> Schema {
+fn printable_string_schema(bytes_max: usize) -> Schema {
     json_schema!({
         "type": "string",
         "minLength": 1,
@@ -183,7 +183,7 @@ fn integer(max: u32) -> Schema {
     json_schema!({ "type": "integer", "minimum": 0, "maximum": max })
 }
 
-fn names(names: &[&str]) -> Schema {
+fn string_enum_schema(names: &[&str]) -> Schema {
     json_schema!({ "type": "string", "enum": Value::from(names) })
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn name_error(name: &str) -> Option<String> {
     has_control.then(|| format!("invalid name {name:?}: remove its control characters"))
 }
 
-pub(crate) fn value_error(kind: &str, name: &str, bytes: usize) -> Option<String> {
+pub(crate) fn oversized_value_error(kind: &str, name: &str, bytes: usize) -> Option<String> {
     (bytes > VALUE_BYTES_MAX).then(|| {
         format!(
             "{kind} {name:?} has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}: store \
@@ -34,7 +34,11 @@ pub(crate) fn value_error(kind: &str, name: &str, bytes: usize) -> Option<String
 
 /// Returns an error message if a save would leave a job with this many checkpoints and bytes.
 #[cfg(any(feature = "json", feature = "server"))]
-pub(crate) fn totals_error(name: &str, count: usize, value_bytes: usize) -> Option<String> {
+pub(crate) fn job_totals_limit_error(
+    name: &str,
+    count: usize,
+    value_bytes: usize,
+) -> Option<String> {
     let (limit, advice) = if count > CHECKPOINTS_MAX {
         (format!("{CHECKPOINTS_MAX} steps and cursors"), "use one cursor for a loop")
     } else if value_bytes > JOB_BYTES_MAX {

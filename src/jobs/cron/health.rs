@@ -47,7 +47,7 @@ impl CronHealth {
     }
 
     /// Returns the failure command's last outcome, if it failed.
-    pub(crate) fn failed_on_failure_outcome(&self) -> Option<CronOutcome> {
+    pub(crate) fn failure_hook_outcome_if_failed(&self) -> Option<CronOutcome> {
         self.failure_command.filter(|it| it.status == Status::Failed)
     }
 }

@@ -317,7 +317,7 @@ impl CronView {
             (None, Some(_)) => self.last_error.clone(),
         });
         notes.extend(self.last_outcome().map(|it| format!("last job {}", it.describe())));
-        let command = self.lost.health.failed_on_failure_outcome();
+        let command = self.lost.health.failure_hook_outcome_if_failed();
         notes.extend(command.map(|it| format!("on-failure command {}", it.describe())));
         notes.extend(pending.map(|at| format!("on-failure command pending since {at}")));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }

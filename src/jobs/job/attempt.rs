@@ -37,7 +37,7 @@ const WORKER_TOO_OLD: &str = "/dev/null/(upgrade this worker: the job needs leve
 /// Returns the keys `setup` and `full_setup`. A worker below level 9 would run a command without
 /// the options that it does not know, so it sees only a setup that cannot start.
 fn legacy_and_full_setup(setup: Option<Arc<Setup>>) -> (Option<Arc<Setup>>, Option<Arc<Setup>>) {
-    if setup.as_ref().is_some_and(|setup| setup.needs_new_worker()) {
+    if setup.as_ref().is_some_and(|setup| setup.needs_level_9_worker()) {
         return (Setup { chdir: Some(WORKER_TOO_OLD.into()), ..Setup::default() }.shared(), setup);
     }
     (setup, None)
@@ -134,7 +134,7 @@ details! {
 
 impl JobDetails {
     /// Returns whether a stopping worker may release the job between steps without failing it.
-    pub(crate) fn may_end_between_steps(&self) -> bool {
+    pub(crate) fn can_release_between_steps(&self) -> bool {
         !self.at_most_once && !self.has_interruption_limit
     }
 

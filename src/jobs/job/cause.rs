@@ -46,7 +46,7 @@ impl Cause {
         // The reason for an interruption may have a cause of its own.
         let inner = phrases::interruption_reason(error);
         let text = inner.unwrap_or(error);
-        match RULES.iter().find(|(errors, _)| errors.include(text)) {
+        match RULES.iter().find(|(errors, _)| errors.any_pattern_matches(text)) {
             Some((_, cause)) => *cause,
             None if inner.is_some() => Self::Interrupted,
             None if exit_code.is_some() => Self::ExitCode,

@@ -230,7 +230,7 @@ fn format_result(exit_code: Option<i32>, error: Option<&str>) -> String {
         (None, None) => String::new(),
         (Some(code), None) => format!(": exit code {code}"),
         (None, Some(error)) => format!(": {error}"),
-        (Some(code), Some(error)) if phrases::ends_with_code(error, code) => {
+        (Some(code), Some(error)) if phrases::ends_with_exit_code(error, code) => {
             format!(": {error}")
         }
         (Some(code), Some(error)) => format!(": exit code {code}, {error}"),

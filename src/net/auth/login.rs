@@ -36,7 +36,7 @@ pub(in crate::net) async fn authenticate(
         return with_permit(shared.auth.raft_wait_permits(), authenticate_job_token(ctx, token))
             .await;
     }
-    if takes_token && shared.auth.token_may_be_unapplied(token) {
+    if takes_token && shared.auth.token_may_be_in_unapplied_log(token) {
         with_permit(shared.auth.raft_wait_permits(), catch_up(ctx)).await?;
     }
     shared.admit(caller, Some(token))

@@ -389,7 +389,7 @@ impl Auth {
     }
 
     /// Returns whether an unknown token might be in a log entry that is not applied yet.
-    pub(super) fn token_may_be_unapplied(&self, token: &Secret) -> bool {
+    pub(super) fn token_may_be_in_unapplied_log(&self, token: &Secret) -> bool {
         let State { keys, freshness, .. } = self.state();
         let is_unknown = |id| keys.get(&id).is_none() && !keys.is_revoked(id);
         self.follows_replica

@@ -211,7 +211,7 @@ mod tests {
 
     /// `sock_diag` fails for such a socket, as it does for every socket if `tcp_diag` is missing.
     #[test]
-    fn a_caller_that_is_bound_to_a_device_is_found_in_the_tables() {
+    fn uid_of_a_socket_bound_to_an_interface_is_found_in_proc_net() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let caller = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
         let caller = caller.unwrap();

@@ -193,7 +193,7 @@ async fn receive_file(
             return Ok(Err("expected a snapshot chunk".into()));
         };
         let fits = id == file.id && offset == next && !data.is_empty() && data.len() <= CHUNK_BYTES;
-        if !fits || !ends_within(offset, &data, file.bytes) {
+        if !fits || !chunk_fits_in_file(offset, &data, file.bytes) {
             return Ok(Err(format!("invalid chunk at offset {offset} (expected {next})")));
         }
         ctx.metrics().snapshot_received_bytes.add(u64::try_from(data.len()).unwrap_or(u64::MAX));
@@ -209,7 +209,7 @@ async fn receive_file(
     Ok(run_with_keepalive(ctx, frames, Some(&whole), move || files.finish(id)).await)
 }
 
-fn ends_within(offset: u64, data: &Bytes, bytes: u64) -> bool {
+fn chunk_fits_in_file(offset: u64, data: &Bytes, bytes: u64) -> bool {
     let end = u64::try_from(data.len()).ok().and_then(|count| offset.checked_add(count));
     end.is_some_and(|end| end <= bytes)
 }

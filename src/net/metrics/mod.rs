@@ -230,7 +230,7 @@ impl Metrics {
         let jobs =
             Status::ALL.iter().zip(&self.jobs).map(|(it, count)| (it.as_str(), count.value()));
         page.gauges("jobs", "Jobs known to this node, by status.", "status", jobs);
-        page.value(
+        page.write_u64_gauge(
             "level_max",
             "The highest level that this binary supports.",
             Level::NEWEST.0.into(),

@@ -39,22 +39,30 @@ pub(in crate::net) struct Scraper {
 pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let view = ctx.shared.view.load();
     let mut page = Page::default();
-    page.flag(
+    page.write_bool_gauge(
         "ready",
         "1 if /readyz reports that this node is ready, otherwise 0.",
         view.ready && !view.stopping,
     );
-    page.flag("healing", "1 if this node cannot vote until it recovers lost data.", view.healing);
+    page.write_bool_gauge(
+        "healing",
+        "1 if this node cannot vote until it recovers lost data.",
+        view.healing,
+    );
     let known = &view.configuration;
-    page.count("voters", "Voting members.", known.voters.len());
-    page.count("learners", "Non-voting members: learners and observers.", known.learners.len());
+    page.write_usize_gauge("voters", "Voting members.", known.voters.len());
+    page.write_usize_gauge(
+        "learners",
+        "Non-voting members: learners and observers.",
+        known.learners.len(),
+    );
     render_certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
     let help = "Proposals that are queued or uncommitted. Submits are rejected at 256 proposals.";
-    page.count("proposals_pending", help, ctx.shared.inbox.proposals_pending());
+    page.write_usize_gauge("proposals_pending", help, ctx.shared.inbox.proposals_pending());
     if let Some(status) = ctx.shared.snapshots.status() {
         status.render(&mut page);
     }
-    page.signed(
+    page.write_signed_gauge(
         "clock_offset_seconds",
         "How far this node's clock is ahead of a majority of the clocks; 0 within a second.",
         ctx.shared.auth.clock_error_ms() / 1000,
@@ -81,7 +89,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         render_queues(&look.machine, now, &mut page);
         render_crons(&look.machine, &mut page);
         let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
-        page.count("attempts_detached", help, look.machine.leases().detached_count());
+        page.write_usize_gauge("attempts_detached", help, look.machine.leases().detached_count());
         page.text
     });
     let more = timeout(QUERY_TIMEOUT, looked).await.ok().and_then(Result::ok);
@@ -92,7 +100,11 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
 fn render_certificates(expiry: Option<Expiry>, page: &mut Page) {
     let ca = expiry.and_then(|expiry| expiry.ca);
     let mut gauge = |name, help, seconds: Option<i64>| {
-        page.value(name, help, seconds.and_then(|it| u64::try_from(it).ok()).unwrap_or(0));
+        page.write_u64_gauge(
+            name,
+            help,
+            seconds.and_then(|it| u64::try_from(it).ok()).unwrap_or(0),
+        );
     };
     gauge(
         "certificate_lifetime_seconds",
@@ -109,7 +121,7 @@ fn render_certificates(expiry: Option<Expiry>, page: &mut Page) {
 
 fn render_findings(findings: &[Finding], page: &mut Page) {
     let problems = findings.iter().filter(|it| it.is_problem).count();
-    page.count("problems", "Findings that impair work or fault tolerance.", problems);
+    page.write_usize_gauge("problems", "Findings that impair work or fault tolerance.", problems);
     let labels = findings.iter().map(|it| {
         let member = it.node.map_or(String::new(), |id| id.to_string());
         format!("kind=\"{}\",severity=\"{}\",member=\"{member}\"", it.kind, it.severity())
@@ -129,9 +141,17 @@ fn render_members(status: &ClusterStatus, page: &mut Page) {
     let lags = nodes().map(|node| (node.id, commit.saturating_sub(node.match_index.0)));
     page.gauges("member_lag_entries", "Committed entries that this member lacks.", "member", lags);
     let spare = status.in_sync.len().saturating_sub(majority(status.voters().count()));
-    page.count("failures_tolerated", "Voters that can fail without loss of the quorum.", spare);
+    page.write_usize_gauge(
+        "failures_tolerated",
+        "Voters that can fail without loss of the quorum.",
+        spare,
+    );
     let help = "1 if two members have computed different states from the same log, otherwise 0.";
-    page.flag("digests_differ", help, digests_differ(nodes().map(|node| node.digest.as_str())));
+    page.write_bool_gauge(
+        "digests_differ",
+        help,
+        digests_differ(nodes().map(|node| node.digest.as_str())),
+    );
 }
 
 /// Compares the digests in a leader's status. All digests refer to the same index. An unknown

@@ -23,23 +23,23 @@ impl Page {
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, number: &Number) {
-        self.value(name, help, number.value());
+        self.write_u64_gauge(name, help, number.value());
     }
 
-    pub(in crate::net) fn value(&mut self, name: &str, help: &str, value: u64) {
+    pub(in crate::net) fn write_u64_gauge(&mut self, name: &str, help: &str, value: u64) {
         self.header(name, help, "gauge");
         self.line(format_args!("raftq_{name} {value}"));
     }
 
-    pub(in crate::net) fn flag(&mut self, name: &str, help: &str, is_set: bool) {
-        self.count(name, help, usize::from(is_set));
+    pub(in crate::net) fn write_bool_gauge(&mut self, name: &str, help: &str, is_set: bool) {
+        self.write_usize_gauge(name, help, usize::from(is_set));
     }
 
-    pub(in crate::net) fn count(&mut self, name: &str, help: &str, count: usize) {
-        self.value(name, help, count as u64);
+    pub(in crate::net) fn write_usize_gauge(&mut self, name: &str, help: &str, count: usize) {
+        self.write_u64_gauge(name, help, count as u64);
     }
 
-    pub(in crate::net) fn signed(&mut self, name: &str, help: &str, value: i64) {
+    pub(in crate::net) fn write_signed_gauge(&mut self, name: &str, help: &str, value: i64) {
         self.header(name, help, "gauge");
         self.line(format_args!("raftq_{name} {value}"));
     }

@@ -51,13 +51,13 @@ impl StorageStatus {
     }
 
     pub(in crate::net) fn render(&self, page: &mut Page) {
-        page.value(
+        page.write_u64_gauge(
             "memory_snapshot_index",
             "Index of the newest snapshot in memory. Its file may be written later.",
             self.memory_snapshot_index.value(),
         );
         let help = "1 if this node has damaged data that is not repaired yet, otherwise 0.";
-        page.value("storage_damaged", help, self.is_damaged.value());
+        page.write_u64_gauge("storage_damaged", help, self.is_damaged.value());
         for (name, help, number) in [
             ("damaged_files_total", "Damaged files found while running.", &self.files_damaged),
             ("repaired_files_total", "Damaged files replaced.", &self.files_repaired),

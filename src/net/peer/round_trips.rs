@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip_ignores_clock_offsets_holding_times_and_outliers() {
+    fn rtt_estimate_ignores_clock_offsets_reply_delays_and_outliers() {
         let (one, two) = (RoundTrips::default(), RoundTrips::default());
         let report = |node: &RoundTrips, now_ms| {
             let mut links = Links::default();

@@ -178,7 +178,7 @@ mod tests {
     use crate::types::{Index, Millis, QueueName};
 
     #[test]
-    fn record_of_another_job_is_redacted_to_its_result() {
+    fn job_token_sees_only_the_result_of_other_jobs() {
         let (id, mut machine) = (JobId([1; 16]), Machine::new());
         let job = NewJob::plain(id, QueueName::default(), Body::Payload("secret".into()));
         machine

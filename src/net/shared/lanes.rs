@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lane_can_be_superseded_or_ended_explicitly() {
+    fn connection_takeover_is_distinct_from_an_explicit_close() {
         let lanes = Lanes::default();
         let former = lanes.take(Lane::Receiving);
         let newer = lanes.take(Lane::Receiving);

@@ -36,7 +36,7 @@ impl RaftThread {
             self.net.follow(&self.shared.view.load());
         }
         for (to, message) in output.send {
-            let is_sent = match self.replica.raft().should_bypass_entries(to, &message.message) {
+            let is_sent = match self.replica.raft().should_overtake_entries(to, &message.message) {
                 true => self.net.send_urgent(to, message),
                 false => self.net.send(to, message),
             };
@@ -103,7 +103,7 @@ impl RaftThread {
             self.net.report_condition(condition);
         }
         if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup() {
-            self.storage.clean(up_to, closes_sent_files);
+            self.storage.reclaim_disk_space(up_to, closes_sent_files);
         }
         self.shared.view.commit_stall_ms.set(self.replica.commit_stall_ms().unwrap_or(0));
         self.shared.auth.set_clock_error(self.replica.own_clock_error_ms());

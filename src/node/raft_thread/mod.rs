@@ -88,7 +88,7 @@ impl RaftThread {
         if let Some(leader) = replica.raft().leader().filter(|id| *id != replica.raft().id())
             && let Some(at) = self.net.last_partial_message_time(leader)
         {
-            replica.record_arrival(leader, at);
+            replica.record_partial_arrival(leader, at);
         }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);

@@ -63,7 +63,7 @@ mod tests {
     }
 
     /// Returns the published maximum after one more turn.
-    fn after_turn(metrics: &Metrics, turn: impl FnOnce()) -> Duration {
+    fn max_cpu_time_after_turn(metrics: &Metrics, turn: impl FnOnce()) -> Duration {
         let stopwatch = Stopwatch::start();
         turn();
         stopwatch.record(metrics, Ticks(0));
@@ -73,11 +73,11 @@ mod tests {
     #[test]
     fn stopwatch_counts_only_work_within_a_turn() {
         let metrics = Metrics::default();
-        after_turn(&metrics, || {});
+        max_cpu_time_after_turn(&metrics, || {});
         burn_cpu();
         let before = clock::thread_cpu();
-        let waited = after_turn(&metrics, || std::thread::park_timeout(2 * WORK));
+        let waited = max_cpu_time_after_turn(&metrics, || std::thread::park_timeout(2 * WORK));
         assert!(waited < WORK / 2 + (clock::thread_cpu() - before), "{waited:?}");
-        assert!(after_turn(&metrics, burn_cpu) > WORK - READING_AGE_MAX);
+        assert!(max_cpu_time_after_turn(&metrics, burn_cpu) > WORK - READING_AGE_MAX);
     }
 }

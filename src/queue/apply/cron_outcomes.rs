@@ -61,12 +61,12 @@ impl Machine {
     /// Like [`Cron::view`], but also shows a failure command that has not started.
     pub(crate) fn cron_view(&self, cron: &Cron, with_body: bool) -> CronView {
         let mut view = cron.view(with_body);
-        view.lost.health.command_pending_ms = self.command_pending_ms(cron);
+        view.lost.health.command_pending_ms = self.failure_command_pending_since(cron);
         view
     }
 
     /// Returns when the cron's watched failure command was submitted, if it is still pending.
-    fn command_pending_ms(&self, cron: &Cron) -> Option<Millis> {
+    fn failure_command_pending_since(&self, cron: &Cron) -> Option<Millis> {
         let job = self.jobs.get(&cron.lost.health.watched_command?)?;
         (job.status == Status::Pending).then_some(job.created_ms)
     }
@@ -93,7 +93,7 @@ impl Machine {
             let origin = CronOrigin { name: cron.new.name.clone(), slot_ms, failed_job: None };
             (options.cron, options.on_failure) = (Some(Arc::new(origin)), None);
         }
-        self.submit_valid(&job, &EntryJobs::new(&[]), events)
+        self.submit_prevalidated(&job, &EntryJobs::new(&[]), events)
     }
 
     /// Records the outcomes of the cron jobs that this entry finished.
@@ -226,7 +226,8 @@ impl Machine {
         let Some(command) = template.on_failure.as_deref() else { return };
         let Incident { id, origin, after, stdin } = incident();
         let has_health = self.level >= Level::RESILIENCE;
-        let waited_ms = self.command_pending_ms(cron).map(|at| self.applied_wall_time().since(at));
+        let waited_ms =
+            self.failure_command_pending_since(cron).map(|at| self.applied_wall_time().since(at));
         let health = &mut cron.lost.health;
         let may_expire = !has_health || waited_ms.is_some_and(|ms| ms >= ON_FAILURE_WAIT_MS_MAX);
         let env = template.setup.as_ref().map(|setup| setup.env.clone()).unwrap_or_default();
@@ -247,7 +248,7 @@ impl Machine {
             body: Body::Command(vec!["/bin/sh".into(), "-c".into(), command.clone()]),
             options: Some(Arc::new(options)),
         };
-        if self.submit_valid(&new, &EntryJobs::new(&[]), events) != SubmitOutcome::Created {
+        if self.submit_prevalidated(&new, &EntryJobs::new(&[]), events) != SubmitOutcome::Created {
             let why = "its on-failure command was rejected: the queue is full or draining";
             cron.last_error = Some(why.into());
             if has_health {

@@ -222,7 +222,7 @@ impl Machine {
         let first = self.dependencies.waiter_ids(job).next().filter(|(place, _)| *place < below);
         let Some(first) = first else { return self.dependencies.remove_notification(order) };
         let keeps_waiting =
-            |id| status != Status::Completed && self.was_retried_since(id, job, order);
+            |id| status != Status::Completed && self.was_retried_after_failure_of(id, job, order);
         if !keeps_waiting(first.1) {
             return self.notify_dependent(first.1, job, status, events);
         }

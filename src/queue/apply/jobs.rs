@@ -68,13 +68,13 @@ impl Machine {
             && let Some(options) = new.options.as_ref().filter(|it| it.has_annotations())
         {
             let options = Some(Arc::new(options.without_annotations()));
-            return self.submit_valid(&NewJob { options, ..new.clone() }, entry, events);
+            return self.submit_prevalidated(&NewJob { options, ..new.clone() }, entry, events);
         }
-        self.submit_valid(new, entry, events)
+        self.submit_prevalidated(new, entry, events)
     }
 
     /// Submits a job that is known to be valid.
-    pub(super) fn submit_valid(
+    pub(super) fn submit_prevalidated(
         &mut self,
         new: &NewJob,
         entry: &EntryJobs<'_>,
@@ -103,7 +103,9 @@ impl Machine {
             Ok(replaced) => replaced,
             Err(outcome) => return outcome,
         };
-        if let Some(old) = replaced.into_iter().flatten().find(|old| self.is_denied_command(*old)) {
+        if let Some(old) =
+            replaced.into_iter().flatten().find(|old| self.is_command_denied_to_caller(*old))
+        {
             return SubmitOutcome::Untied(Untied::HolderIsCommand(old));
         }
         if self.is_full_for(new) {
@@ -150,7 +152,7 @@ impl Machine {
         self.record_submitted(&job);
         self.insert(job);
         self.precompute_line_skyline(new.id, sequence);
-        let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();
+        let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released_keys();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.refresh_job_blocked_state(new.id);
         }

@@ -100,7 +100,7 @@ impl Machine {
         let Some(job) = self.jobs.get(&id).filter(|_| self.level >= Level::RESULTS) else { return };
         let output = if job.status == Status::Pending {
             let kept = verdict.clone().truncated_to(job.options().output_limit());
-            self.retry_output_within_budget(&kept.output, &kept.layout, kept.output_cut)
+            self.keep_or_omit_retry_output(&kept.output, &kept.layout, kept.output_cut)
         } else if is_large && job.options().keep_output.is_some() {
             KeptOutput::new(&verdict.output, &verdict.layout, verdict.output_cut)
         } else {
@@ -118,14 +118,10 @@ impl Machine {
         let has_output = |it: &&Ending| self.level >= Level::RESULTS && !it.output().is_empty();
         let ending = job.ending.as_deref().filter(has_output)?;
         let output = Bytes::copy_from_slice(ending.output());
-        Some(Arc::new(self.retry_output_within_budget(
-            &output,
-            &ending.layout(),
-            ending.output_cut,
-        )))
+        Some(Arc::new(self.keep_or_omit_retry_output(&output, &ending.layout(), ending.output_cut)))
     }
 
-    fn retry_output_within_budget(
+    fn keep_or_omit_retry_output(
         &self,
         output: &Bytes,
         layout: &Layout,
@@ -212,7 +208,7 @@ impl Machine {
     }
 
     /// Returns a reader that no longer needs the jobs that are retained for it.
-    fn finished_reader(&self) -> Option<JobId> {
+    fn next_reader_to_release(&self) -> Option<JobId> {
         let failed =
             self.relations.first_failed_reader().filter(|_| !self.keeps_inputs_for_retries());
         min_of_options(failed, self.relations.first_finished_reader())
@@ -220,7 +216,7 @@ impl Machine {
 
     /// Returns whether [`Machine::release_retained_inputs`] has work to do.
     pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
-        self.finished_reader().is_some()
+        self.next_reader_to_release().is_some()
             || self.excess_spare().is_some()
             || self.indexes.results().exceeds_budget(&self.limits)
                 && self.evictable_input().is_some()
@@ -230,7 +226,7 @@ impl Machine {
     /// spares, and inputs that exceed a lowered budget. Handles at most `most` jobs.
     pub(super) fn release_retained_inputs(&mut self, most: usize) {
         for _ in 0..most {
-            if let Some(reader) = self.finished_reader() {
+            if let Some(reader) = self.next_reader_to_release() {
                 let id = self.indexes.results().first_retained_for(reader);
                 self.set_retained_for(id.expect("a listed reader has a retained job"), None);
             } else if let Some(id) = self.excess_spare() {

@@ -86,7 +86,7 @@ impl Machine {
     /// against the resident limit until an entry drops them.
     pub(super) fn next_idle_cleanup_ms(&self) -> Option<Millis> {
         let ids = self.forgotten.earliest_expiry_if_over_limit(EXPIRED_KEPT_MAX);
-        let keys = self.uniques.first_expiry_beyond(EXPIRED_KEPT_MAX);
+        let keys = self.uniques.next_lock_expiry_if_over_limit(EXPIRED_KEPT_MAX);
         let first = min_of_options(ids, keys)?;
         Some(Millis(first.0.saturating_add(CLEANUP_DELAY_MS)))
     }
@@ -124,8 +124,9 @@ impl Machine {
             let memory_bytes = if is_exact { memory_bytes } else { bytes };
             bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
         };
-        let is_too_old =
-            |order, at| self.now > self.ages_out_at(order, at, limits.finished_age_ms_max);
+        let is_too_old = |order, at| {
+            self.now > self.retention_expiry_time(order, at, limits.finished_age_ms_max)
+        };
         if let Some((order, id)) = indexes.finished().get_min()
             && (indexes.finished().len() as u64 > limits.finished_count_max
                 || is_too_much(
@@ -313,7 +314,7 @@ impl Machine {
             let (order, at) = (ending.order, ending.finished_ms);
             let kept_until = match is_one_too_many {
                 true => self.time_when_older_than(order, at, RULE_KEEPS_MS),
-                false => self.ages_out_at(order, at, age_ms?.max(RULE_KEEPS_MS)),
+                false => self.retention_expiry_time(order, at, age_ms?.max(RULE_KEEPS_MS)),
             };
             Some(Millis(kept_until.0.saturating_add(1)))
         });
@@ -323,7 +324,9 @@ impl Machine {
     /// Returns whether a job finished more than `age_ms` ago.
     fn is_older_than(&self, id: JobId, age_ms: u64) -> bool {
         let ending = self.jobs.get(&id).and_then(|job| job.ending.as_ref());
-        ending.is_some_and(|it| self.now > self.ages_out_at(it.order, it.finished_ms, age_ms))
+        ending.is_some_and(|it| {
+            self.now > self.retention_expiry_time(it.order, it.finished_ms, age_ms)
+        })
     }
 
     /// Purges a finished job, and remembers its id for a while.
@@ -331,12 +334,12 @@ impl Machine {
     /// # Panics
     /// Panics if the job does not exist or was already purged.
     pub(in crate::queue) fn purge_finished(&mut self, id: JobId) {
-        self.purge_with_tombstone_from(id, self.now);
+        self.purge_with_tombstone_start(id, self.now);
     }
 
     /// Like [`Machine::purge_finished`], but the time for which the id is remembered starts at
     /// `since`.
-    pub(super) fn purge_with_tombstone_from(&mut self, id: JobId, since: Millis) {
+    pub(super) fn purge_with_tombstone_start(&mut self, id: JobId, since: Millis) {
         let expires_ms = Millis(since.0.saturating_add(self.limits.id_kept_ms));
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.record_purged(&job);

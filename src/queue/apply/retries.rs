@@ -48,7 +48,7 @@ impl Machine {
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
-        let is_free = asks_for_later && !next.is_counted() && put_off < RETRIES_MAX;
+        let is_free = asks_for_later && !next.is_delay_using_attempt() && put_off < RETRIES_MAX;
         let is_over = next == NextStep::Final
             || job.options().is_at_most_once()
             || !is_free && job.attempts_used() > job.options().retries;
@@ -150,7 +150,7 @@ impl Machine {
                 extra.held_ms = held.filter(|at| *at > now);
             });
             if may_be_death {
-                job.update_suspicion();
+                job.mark_suspect_if_crashed_often();
             }
         });
     }
@@ -231,7 +231,7 @@ impl Machine {
         let place = |id: JobId| {
             self.jobs
                 .get(&id)
-                .map(|job| (!ignores_after && self.is_retried_last(job), job.sequence))
+                .map(|job| (!ignores_after && self.must_retry_after_others(job), job.sequence))
         };
         let mut order: Vec<_> =
             ids.iter().enumerate().map(|(at, id)| (place(*id), at, *id)).collect();
@@ -268,9 +268,9 @@ impl Machine {
     /// Returns whether a job is retried after the others. A job with a purged prerequisite fails
     /// again at once, and the dependents that are retried with it must fail too. A callback with
     /// checkpoints is rejected if its members are retried with it.
-    pub(super) fn is_retried_last(&self, job: &Job) -> bool {
+    pub(super) fn must_retry_after_others(&self, job: &Job) -> bool {
         self.level >= Level::RESILIENCE && self.unmet_prerequisites(job).purged.is_some()
-            || self.retry_may_outdate_checkpoints(job)
+            || self.retry_may_invalidate_checkpoints(job)
     }
 
     /// Fails retried jobs, each of which is paired with its purged prerequisite.

@@ -30,7 +30,8 @@ impl Job {
         // the error text.
         let error = self.ending.as_ref().filter(|it| !it.reported).and_then(|it| it.error.as_ref());
         self.extra.as_ref().is_some_and(|extra| extra.waits >> bit & 1 == 1)
-            || error.is_some_and(|error| phrases::is_old_prerequisite_error(error, prerequisite))
+            || error
+                .is_some_and(|error| phrases::is_legacy_error_for_prerequisite(error, prerequisite))
     }
 }
 
@@ -42,7 +43,7 @@ impl Machine {
     }
 
     /// Returns whether waiting for job `id` can ever end. `sequence` identifies the waiting job.
-    pub(in crate::queue) fn can_wait_on_job_end(&self, id: JobId, sequence: u64) -> bool {
+    pub(in crate::queue) fn is_awaitable_prerequisite(&self, id: JobId, sequence: u64) -> bool {
         let job = self.jobs.get(&id);
         if self.level < Level::ORDERING {
             return job.is_some_and(|job| !job.status.is_final() && job.sequence < sequence);
@@ -89,7 +90,12 @@ impl Machine {
     /// keeps waiting. The failure notification, which is recorded at `order`, can arrive after the
     /// retry. The notification is late if the prerequisite was still stopping or has many
     /// dependents.
-    pub(in crate::queue) fn was_retried_since(&self, id: JobId, failed: JobId, order: u64) -> bool {
+    pub(in crate::queue) fn was_retried_after_failure_of(
+        &self,
+        id: JobId,
+        failed: JobId,
+        order: u64,
+    ) -> bool {
         let Some(job) = self.jobs.get(&id) else { return false };
         let Some(retried_at) = job.constraints().retried_at else { return false };
         let Some(failed) = self.prerequisite(job, failed) else { return false };

@@ -275,7 +275,7 @@ impl Machine {
     }
 
     fn update_stopping_counts(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
-        self.indexes.change_stopping(&attempt.queue, change);
+        self.indexes.update_queue_stopping_count(&attempt.queue, change);
         self.change_group(&attempt.queue, attempt.group.as_ref(), |it| {
             it.update_stopping_count(change)
         });
@@ -309,7 +309,7 @@ impl Machine {
     }
 
     /// Ends the stopping attempts of a worker whose incarnation is over, unless they are detached.
-    pub(in crate::queue) fn finish_worker_stopping_jobs(&mut self, worker: &WorkerId) {
+    pub(in crate::queue) fn finish_stopping_attempts_on(&mut self, worker: &WorkerId) {
         let attached =
             self.stopping.by_worker(worker).filter(|it| self.leases.detachment(it.job).is_none());
         let attempts = attached.take(ENDED_PER_WORKER_MAX);

@@ -58,7 +58,7 @@ impl Machine {
         match self.retrying_job_to_replace(&new.queue, options).filter(|user| Some(*user) != holder)
         {
             Some(user) if self.has_dependents_or_batch(user) => {
-                match self.is_same_except_replace(user, new, options) {
+                match self.matches_ignoring_replace_flag(user, new, options) {
                     true => Ok([holder, None]),
                     false => Err(SubmitOutcome::Untied(Untied::HolderAwaited(user))),
                 }
@@ -111,7 +111,7 @@ impl Machine {
         };
         // An identical job is a plain duplicate, not an error. Duplicates are common when a user
         // resubmits a corrected file.
-        let is_same = self.is_same_except_replace(holder, new, options);
+        let is_same = self.matches_ignoring_replace_flag(holder, new, options);
         Err(if is_same { SubmitOutcome::Taken(holder) } else { SubmitOutcome::Untied(why) })
     }
 
@@ -122,7 +122,7 @@ impl Machine {
             return true;
         }
         let Some(held) = self.jobs.get(&holder).map(|job| job.options()) else {
-            return self.is_same_except_replace(holder, new, options);
+            return self.matches_ignoring_replace_flag(holder, new, options);
         };
         options.after.as_slice().iter().all(|id| held.after.contains(*id))
             && (options.after.is_empty() || options.if_failed() == held.if_failed())
@@ -130,7 +130,12 @@ impl Machine {
             && (held.hold || !options.hold)
     }
 
-    fn is_same_except_replace(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+    fn matches_ignoring_replace_flag(
+        &self,
+        holder: JobId,
+        new: &NewJob,
+        options: &Options,
+    ) -> bool {
         let (kind, body) = job::pack(&new.body);
         let body = body.here().expect("what was packed now is in memory");
         [false, true].into_iter().any(|replace| {

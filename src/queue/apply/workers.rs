@@ -245,7 +245,7 @@ impl Machine {
 
     /// Drops the state of a worker process that no longer runs anything.
     fn end_incarnation(&mut self, worker: &WorkerId) {
-        self.finish_worker_stopping_jobs(worker);
+        self.finish_stopping_attempts_on(worker);
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
         self.allocations.set_offer(worker, Resources::NONE);

@@ -189,7 +189,7 @@ impl Machine {
 
     /// Like [`Machine::time_when_older_than`], for a limit on age, which [`ClockChange::KeepJobs`]
     /// suspends.
-    pub(in crate::queue) fn ages_out_at(
+    pub(in crate::queue) fn retention_expiry_time(
         &self,
         order: u64,
         finished_ms: Millis,

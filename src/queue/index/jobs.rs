@@ -438,7 +438,7 @@ impl Indexes {
 
     /// Sets the number of starts from an image.
     pub(in crate::queue) fn restore_start_count(&mut self, starts: u64) {
-        self.ready.restore_starts(starts);
+        self.ready.restore_total_start_count(starts);
     }
 
     /// Sets the turns of a line from an image: the queue's, and that of the jobs without a group.
@@ -496,7 +496,11 @@ impl Indexes {
     }
 
     /// Changes the number of stopping attempts that count toward a queue's limit.
-    pub(in crate::queue) fn change_stopping(&mut self, name: &QueueName, change: fn(u64) -> u64) {
+    pub(in crate::queue) fn update_queue_stopping_count(
+        &mut self,
+        name: &QueueName,
+        change: fn(u64) -> u64,
+    ) {
         let queue = self.queues.entry(name.clone()).or_default();
         let was_open = queue.is_open();
         queue.stopping = change(queue.stopping);

@@ -110,7 +110,7 @@ impl Lane {
     }
 
     /// Returns whether the lanes have the same queue, priority and class.
-    pub(in crate::queue) fn has_class_of(&self, other: &Self) -> bool {
+    pub(in crate::queue) fn has_same_queue_rank_and_class(&self, other: &Self) -> bool {
         (&self.queue, self.rank, &self.class) == (&other.queue, other.rank, &other.class)
     }
 
@@ -121,7 +121,7 @@ impl Lane {
 
     /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
     /// Other jobs must not starve suspects, and small jobs must not starve large ones.
-    pub(in crate::queue) fn can_use_turn_of(&self, other: &Self, is_wide: bool) -> bool {
+    pub(in crate::queue) fn can_consume_turn_of(&self, other: &Self, is_wide: bool) -> bool {
         let has_size = other.size.is_one_slot_without_needs()
             || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
             || is_planted(Bug::SmallJobsUseTurn);
@@ -295,7 +295,9 @@ impl ReadyLines {
         names: &BTreeSet<String>,
     ) -> Vec<(&Lane, &Line)> {
         let (mut found, mut rest) = (Vec::new(), self.lines.range(first.clone()..));
-        while let Some((lane, line)) = rest.next().filter(|(it, _)| it.has_class_of(first)) {
+        while let Some((lane, line)) =
+            rest.next().filter(|(it, _)| it.has_same_queue_rank_and_class(first))
+        {
             #[cfg(test)]
             crate::queue::step_counter::count_one_step();
             match skip_unknown_resources(&lane.size, names) {
@@ -421,7 +423,7 @@ impl ReadyLines {
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
-    /// [`Lane::can_use_turn_of`] has the exceptions.
+    /// [`Lane::can_consume_turn_of`] has the exceptions.
     pub(in crate::queue) fn take_turn(
         &mut self,
         lane: &Lane,
@@ -470,17 +472,17 @@ impl ReadyLines {
             let own = own.into_iter().flatten().map(|(other, _)| other.clone());
             let all = plain.flat_map(Lane::with_and_without_suspects).chain(own);
             return all
-                .filter(|it| lane.can_use_turn_of(it, true) && reach.also_serves_lane(lane, it))
+                .filter(|it| lane.can_consume_turn_of(it, true) && reach.also_serves_lane(lane, it))
                 .collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes =
             lanes.filter(|other| other.rank == lane.rank && reach.also_serves_lane(lane, other));
-        lanes.filter(|other| lane.can_use_turn_of(other, false)).cloned().collect()
+        lanes.filter(|other| lane.can_consume_turn_of(other, false)).cloned().collect()
     }
 
     /// Sets the number of starts from an image.
-    pub(in crate::queue) fn restore_starts(&mut self, starts: u64) {
+    pub(in crate::queue) fn restore_total_start_count(&mut self, starts: u64) {
         self.starts = starts;
     }
 
@@ -540,7 +542,7 @@ impl ReadyLines {
         }
         let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| lane.has_tags_or_size());
         let tagged = tagged.map(|(lane, line)| (lane.clone(), line.front)).collect();
-        self.set_listed(tagged, was_wide);
+        self.add_or_remove_fronts(tagged, was_wide);
         match was_wide {
             true => self.wide_queues.remove(&lane.queue),
             false => self.wide_queues.insert(lane.queue.clone(), ()),
@@ -552,7 +554,7 @@ impl ReadyLines {
         let is_open = queue.is_open();
         if !queue.is_wide() {
             let all = self.lines_of(name).map(|(lane, line)| (lane.clone(), line.front)).collect();
-            return self.set_listed(all, is_open);
+            return self.add_or_remove_fronts(all, is_open);
         }
         let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
@@ -563,7 +565,7 @@ impl ReadyLines {
             let front = self.lines.get(&lane)?.front;
             Some((lane, front))
         });
-        self.set_listed(untagged.collect(), is_open);
+        self.add_or_remove_fronts(untagged.collect(), is_open);
         match is_open {
             true => self.wide_queues.insert(name.clone(), ()),
             false => self.wide_queues.remove(name),
@@ -571,7 +573,7 @@ impl ReadyLines {
     }
 
     /// Adds lines to `fronts`, or removes them.
-    fn set_listed(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
+    fn add_or_remove_fronts(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
         for (lane, front) in lines {
             let (before, after) = if is_listed { (None, front) } else { (front, None) };
             self.update_line_front(&lane, before, after);

@@ -153,7 +153,7 @@ impl Results {
 
     /// Returns the oldest job that is retained for a reader.
     pub(in crate::queue) fn first_retained_for(&self, reader: JobId) -> Option<JobId> {
-        oldest_job_under(&self.retained, reader)
+        oldest_job_for_key(&self.retained, reader)
     }
 
     /// Iterates over the spares, oldest first.
@@ -162,7 +162,7 @@ impl Results {
     }
 
     pub(in crate::queue) fn first_spare_of(&self, array: JobId) -> Option<JobId> {
-        oldest_job_under(&self.array_spares, array)
+        oldest_job_for_key(&self.array_spares, array)
     }
 
     /// Returns whether a spare finished before `job`.
@@ -192,7 +192,7 @@ impl Results {
 }
 
 /// Returns the oldest job that is listed under `key`.
-fn oldest_job_under(jobs: &Ordered<(JobId, u64), JobId>, key: JobId) -> Option<JobId> {
+fn oldest_job_for_key(jobs: &Ordered<(JobId, u64), JobId>, key: JobId) -> Option<JobId> {
     // Positions in finish order start at 1.
     let ((other, _), id) = jobs.above(&(key, 0)).next()?;
     (*other == key).then_some(*id)

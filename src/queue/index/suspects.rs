@@ -51,7 +51,7 @@ pub(crate) enum Blame {
 /// The evidence from the jobs that a worker was running when it died.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Crash {
-    /// The highest [`Job::suspect_flag_and_deaths`].
+    /// The highest [`Job::suspect_flag_and_crash_count`].
     highest: (bool, usize),
     is_unclear: bool,
     /// Set if there were several jobs, and one of them had seen a worker die before.
@@ -78,7 +78,7 @@ impl Crash {
             // A first attempt starts without a report.
             possible_causes += usize::from(has_started || job.attempt == 1);
             if has_started {
-                crash.highest = crash.highest.max(job.suspect_flag_and_deaths());
+                crash.highest = crash.highest.max(job.suspect_flag_and_crash_count());
                 crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
             }
         }
@@ -101,7 +101,7 @@ impl Crash {
             Blame::Prefetched
         } else if self.is_unclear {
             Blame::Unclear
-        } else if job.suspect_flag_and_deaths() < self.highest {
+        } else if job.suspect_flag_and_crash_count() < self.highest {
             Blame::Spared
         } else if self.is_repeated
             && !job.is_suspect()
@@ -144,7 +144,7 @@ impl Job {
         constraints.is_some_and(|it| it.line.is_suspect)
     }
 
-    fn suspect_flag_and_deaths(&self) -> (bool, usize) {
+    fn suspect_flag_and_crash_count(&self) -> (bool, usize) {
         (self.is_suspect(), self.crashed_attempts().count())
     }
 
@@ -164,7 +164,7 @@ impl Job {
 
     /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job
     /// finishes.
-    pub(in crate::queue) fn update_suspicion(&mut self) {
+    pub(in crate::queue) fn mark_suspect_if_crashed_often(&mut self) {
         if self.crashed_attempts().count() >= DEATHS_MIN {
             self.modify_constraints(|it| it.line.is_suspect = true);
         }

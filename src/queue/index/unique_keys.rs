@@ -61,10 +61,10 @@ impl Uniques {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.locks.is_empty() && !self.has_released()
+        self.locks.is_empty() && !self.has_released_keys()
     }
 
-    pub(in crate::queue) fn has_released(&self) -> bool {
+    pub(in crate::queue) fn has_released_keys(&self) -> bool {
         !self.released.is_empty()
     }
 
@@ -117,7 +117,7 @@ impl Uniques {
     }
 
     /// Returns the earliest expiry if more than `count` locks are timed.
-    pub(in crate::queue) fn first_expiry_beyond(&self, count: usize) -> Option<Millis> {
+    pub(in crate::queue) fn next_lock_expiry_if_over_limit(&self, count: usize) -> Option<Millis> {
         (self.expiries.len() > count).then(|| self.expiries.get_min())?.map(|((at, _), ())| *at)
     }
 

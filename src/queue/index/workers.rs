@@ -359,7 +359,7 @@ impl Registry {
             return;
         }
         let free = self.workers.get(id).filter(|worker| worker.is_free()).cloned();
-        free.iter().for_each(|worker| self.uncount_free_worker(worker));
+        free.iter().for_each(|worker| self.remove_from_free_worker_counts(worker));
         if let Some(former) = self.selections.remove(id) {
             self.sum.take(selection_hash(id, &former));
             self.bytes -= SELECTION_BYTES + former.memory_bytes() as u64;
@@ -369,7 +369,7 @@ impl Registry {
             self.bytes += SELECTION_BYTES + selection.memory_bytes() as u64;
             self.selections.insert(id.clone(), Arc::new(selection));
         }
-        free.iter().for_each(|worker| self.count_free_worker(worker));
+        free.iter().for_each(|worker| self.add_to_free_worker_counts(worker));
     }
 
     /// Drops a worker's cached room. Call this when the room grows, unless a job is released.
@@ -414,7 +414,7 @@ impl Registry {
         }
         if worker.is_free() {
             self.free.insert(worker.place(), Memo::default());
-            self.count_free_worker(&worker);
+            self.add_to_free_worker_counts(&worker);
         }
         self.workers.insert(worker.id.clone(), Arc::new(worker));
     }
@@ -434,7 +434,7 @@ impl Registry {
         }
         if worker.is_free() {
             self.free.remove(&worker.place());
-            self.uncount_free_worker(&worker);
+            self.remove_from_free_worker_counts(&worker);
         }
     }
 
@@ -489,18 +489,18 @@ impl Registry {
             (Some(before), false) => {
                 free.remove(&before);
                 let worker = Arc::clone(slot);
-                self.uncount_free_worker(&worker);
+                self.remove_from_free_worker_counts(&worker);
             }
             (None, true) => {
                 free.insert(worker.place(), Memo::default());
                 let worker = Arc::clone(slot);
-                self.count_free_worker(&worker);
+                self.add_to_free_worker_counts(&worker);
             }
             (None, false) => {}
         }
     }
 
-    fn count_free_worker(&mut self, worker: &Worker) {
+    fn add_to_free_worker_counts(&mut self, worker: &Worker) {
         for work in worker.works() {
             *self.offers.entry(work).or_default() += 1;
         }
@@ -515,7 +515,7 @@ impl Registry {
         }
     }
 
-    fn uncount_free_worker(&mut self, worker: &Worker) {
+    fn remove_from_free_worker_counts(&mut self, worker: &Worker) {
         for work in worker.works() {
             decrement_count(&mut self.offers, &work);
         }

@@ -100,7 +100,8 @@ impl Machine {
             let Some(whole) = body(job) else { return (assignments, false) };
             let lease_ms = self.leases.get(job.id).map(|attempt| attempt.lease_ms);
             let clean = self.starts_clean;
-            let mut attempt = job.granted_attempt(fence, whole, clean, lease_ms, resources);
+            let mut attempt =
+                job.build_attempt_for_worker(fence, whole, clean, lease_ms, resources);
             attempt.details.counts_delays =
                 attempt.details.retries > 0 && self.level >= Level::PLACEMENT;
             assignments.push(attempt.into());

@@ -23,7 +23,7 @@ impl Machine {
         let members = members
             .take_while(|_| job.members().is_some())
             .filter_map(|(sequence, id)| Some((MEMBERS_FROM + sequence, &**self.jobs.get(&id)?)));
-        let mut page = InputPage { purged: self.purged_inputs(job), ..InputPage::default() };
+        let mut page = InputPage { purged: self.count_purged_inputs(job), ..InputPage::default() };
         let mut bytes = 0;
         for (position, other) in prerequisites.chain(members) {
             let in_memory = usize::try_from(other.told_bytes()).unwrap_or(INPUTS_BYTES_MAX);
@@ -50,7 +50,7 @@ impl Machine {
     }
 
     /// Returns how many of a job's inputs are no longer stored.
-    pub(crate) fn purged_inputs(&self, job: &Job) -> u64 {
+    pub(crate) fn count_purged_inputs(&self, job: &Job) -> u64 {
         let named = job.options().after.as_slice().len();
         let prerequisites = (named - self.stored_prerequisites(job).count()) as u64;
         let members = job.members().map_or(0, |members| {

@@ -178,7 +178,7 @@ impl Machine {
         if !filter.is_by_sequence() {
             return self.search_by_id(filter);
         }
-        match filter.after.map(|after| self.sequence_at(after)) {
+        match filter.after.map(|after| self.cursor_to_sequence(after)) {
             Some(None) if self.cursor_error(filter).is_some() => Search::default(),
             Some(None) => self.search_by_id(filter),
             cursor => self.search_by_sequence(filter, cursor.flatten()),
@@ -191,7 +191,7 @@ impl Machine {
         let after = filter.after.filter(|_| filter.is_by_sequence())?;
         let is_generated =
             after < JobId::new(Millis(self.applied_wall_time().0.saturating_add(ID_SKEW_MS)), 0);
-        if self.sequence_at(after).is_some() || (is_generated && filter.batch.is_none()) {
+        if self.cursor_to_sequence(after).is_some() || (is_generated && filter.batch.is_none()) {
             return None;
         }
         let list = if filter.batch.is_some() { "the batch" } else { "the jobs" };
@@ -202,7 +202,7 @@ impl Machine {
     }
 
     /// Returns the sequence number that a cursor stands for. The cursor may also be a job.
-    fn sequence_at(&self, cursor: JobId) -> Option<u64> {
+    fn cursor_to_sequence(&self, cursor: JobId) -> Option<u64> {
         let encoded = u64::try_from(u128::from_be_bytes(cursor.0) ^ SEQUENCE_CURSOR).ok();
         let of_job = || self.jobs.get(&cursor).map(|job| job.sequence);
         encoded.filter(|sequence| *sequence <= SEQUENCE_MAX).or_else(of_job).or(encoded)

@@ -17,7 +17,7 @@ const EXAMINED_MAX: usize = 4096;
 impl Machine {
     pub(super) fn group_hold_reason(&self, job: &Job) -> Option<JobReason> {
         let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
-        let target = self.suggested_run_now_job(job);
+        let target = self.suggest_job_for_run_now(job);
         let advice = match target {
             Some(it) if it.held_ms().is_none() => {
                 format!("To end the hold: raftq run-now {}", it.id)
@@ -35,7 +35,7 @@ impl Machine {
 
     /// Finds a job of the group for `run-now`, which also skips that job's own delay. Prefers a job
     /// without a delay, then one that waits for a retry. Never returns a job before its start time.
-    pub(crate) fn suggested_run_now_job<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+    pub(crate) fn suggest_job_for_run_now<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
         let lines = self.group_of(job)?.lines();
         let candidates = || {
             let ready = lines.iter().filter_map(|line| line.jobs.get_min());

@@ -106,7 +106,7 @@ impl<'a> Backlog<'a> {
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first or its worker is reserved first.
     /// - A kept turn belongs to its job alone.
-    /// - See also [`Lane::can_use_turn_of`].
+    /// - See also [`Lane::can_consume_turn_of`].
     fn earliest_usable_turn(
         &self,
         at: usize,
@@ -131,7 +131,7 @@ impl<'a> Backlog<'a> {
                 }
                 Some(_) => !may_run_out && !**may_lose_worker,
             };
-            is_used_up && !line.source.is_kept && own.can_use_turn_of(lane, is_wide)
+            is_used_up && !line.source.is_kept && own.can_consume_turn_of(lane, is_wide)
         };
         let lenders = self.lines.iter().zip(&self.may_lose_worker).filter(lends_turn);
         lenders.map(|(line, _)| line).chain([next]).filter_map(key).min()
@@ -203,7 +203,7 @@ impl<'a> Backlog<'a> {
         for line in self.lines.iter_mut().filter(|line| !line.source.is_kept) {
             let lane = line.source.lane;
             if lane.rank == start.lane.rank
-                && start.lane.can_use_turn_of(lane, is_wide)
+                && start.lane.can_consume_turn_of(lane, is_wide)
                 && start.reach.also_serves_lane(&start.lane, lane)
             {
                 line.move_to_back_of_rotation(start.is_grouped, number);

@@ -118,7 +118,7 @@ impl<'a> LastSlots<'a> {
             .filter(|_| !lane.size.is_one_slot_without_needs())
             .and_then(|id| self.machine.job(id));
         let size = job.map_or(Size::PLAIN, |job| job.size());
-        if !needs_other_workers(lane, &size, rival) {
+        if !may_need_different_worker(lane, &size, rival) {
             return false;
         }
         let known = self.known.get(&(lane, group)).copied();
@@ -187,7 +187,7 @@ impl<'a> LastSlots<'a> {
 }
 
 /// Returns whether a worker for `lane` may be unsuitable for a job of `urgent` with this size.
-fn needs_other_workers(urgent: &Lane, size: &Size, lane: &Lane) -> bool {
+fn may_need_different_worker(urgent: &Lane, size: &Size, lane: &Lane) -> bool {
     urgent.class.work != lane.class.work
         || !urgent.class.tags.are_among(&lane.class.tags)
         || urgent.is_suspect && !lane.is_suspect

@@ -36,7 +36,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// Drops what no longer applies to `machine`.
     pub(super) fn expire(&mut self, machine: &Machine) {
-        self.returns.sweep(machine);
+        self.returns.sweep_finished_jobs(machine);
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
         self.kept_turns.retain(|id, kept| {
             machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)

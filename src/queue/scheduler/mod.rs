@@ -109,11 +109,11 @@ pub fn schedule(
     proposed: &Proposed,
     max: usize,
 ) -> Vec<Pair> {
-    schedule_with_memory(machine, alive, proposed, &mut Memory::default(), max)
+    schedule_with_history(machine, alive, proposed, &mut Memory::default(), max)
 }
 
 /// Like [`schedule`], for a leader that remembers its earlier rounds.
-pub(crate) fn schedule_with_memory(
+pub(crate) fn schedule_with_history(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,
@@ -165,7 +165,7 @@ pub fn place(
     proposed: &Proposed,
     jobs: &[NewJob],
 ) -> Option<Vec<Pair>> {
-    place_with_memory(machine, alive, proposed, &mut Memory::default(), jobs)
+    place_with_history(machine, alive, proposed, &mut Memory::default(), jobs)
 }
 
 /// Returns `false` in the common cases in which [`place`] finds no workers.
@@ -174,7 +174,7 @@ pub(crate) fn may_place(machine: &Machine, jobs: &[NewJob]) -> bool {
 }
 
 /// Like [`place`], for a leader that remembers its earlier rounds.
-pub(crate) fn place_with_memory(
+pub(crate) fn place_with_history(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,

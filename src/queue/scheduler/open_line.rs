@@ -218,7 +218,7 @@ impl<'a> OpenLine<'a> {
             let is_earlier = |it: &Position| {
                 first.is_none_or(|first| (Recency::Applied(it.turn), it.sequence) < first)
             };
-            if quota.may_examine_groups()
+            if quota.may_examine_more_groups()
                 && let Some((_, front)) = self.unexamined.next_if(is_earlier)
             {
                 self.add_group_cursor(&front.group, quota);

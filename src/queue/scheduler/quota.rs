@@ -110,7 +110,7 @@ impl<'a> Quota<'a> {
         self.is_limited || group.is_some() && !self.rules.is_empty()
     }
 
-    pub(super) fn may_examine_groups(&self) -> bool {
+    pub(super) fn may_examine_more_groups(&self) -> bool {
         self.outdated < OUTDATED_GROUPS_MAX
     }
 

@@ -56,7 +56,7 @@ impl Returns {
     }
 
     /// Forgets some of the jobs that have finished.
-    pub(super) fn sweep(&mut self, machine: &Machine) {
+    pub(super) fn sweep_finished_jobs(&mut self, machine: &Machine) {
         for _ in 0..SWEPT_PER_ROUND.min(self.jobs.len()) {
             let after = self.swept.map_or(Bound::Unbounded, Bound::Excluded);
             self.swept = self.jobs.range((after, Bound::Unbounded)).next().map(|(id, _)| *id);
@@ -102,7 +102,7 @@ mod tests {
         }
         assert!(returns.jobs.keys().eq(&[JobId([1; 16]), JobId([2; 16])]));
         assert_eq!(returns.count, RETURNS_MAX);
-        returns.sweep(&Machine::new());
+        returns.sweep_finished_jobs(&Machine::new());
         assert_eq!((returns.jobs.len(), returns.count), (0, 0));
     }
 }

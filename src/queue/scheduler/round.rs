@@ -107,7 +107,7 @@ impl<'a> Round<'a> {
         for lines in unlisted {
             if let Some(&(lane, _)) = lines.first() {
                 let key = (lane.rank, (Recency::Applied(Turn::default()), 0));
-                round.open(&lane.queue, key, || lines.into_iter());
+                round.open_queue_backlog(&lane.queue, key, || lines.into_iter());
             }
         }
         round
@@ -126,7 +126,7 @@ impl<'a> Round<'a> {
     fn push_next_line(&mut self, pool: usize) {
         let Some((demand, lines)) = self.fronts.get_mut(pool) else { return };
         if !demand.size.is_one_slot_without_needs() {
-            if lines.peek().is_none() || !self.workers.may_have_target(pool) {
+            if lines.peek().is_none() || !self.workers.may_start_or_reserve(pool) {
                 return;
             }
             let mut has_target =
@@ -154,7 +154,7 @@ impl<'a> Round<'a> {
     }
 
     /// Opens a queue's backlog at the rank in `key`, unless it is already open.
-    fn open<I: Iterator<Item = (&'a Lane, &'a Line)>>(
+    fn open_queue_backlog<I: Iterator<Item = (&'a Lane, &'a Line)>>(
         &mut self,
         name: &'a QueueName,
         key: (u8, Key),
@@ -177,13 +177,13 @@ impl<'a> Round<'a> {
             match head {
                 // If the pool has no suitable worker, all its lines are dropped from the round.
                 Head::Front(pool, _) | Head::Kept(pool, _)
-                    if !self.workers.may_have_target(pool) => {}
+                    if !self.workers.may_start_or_reserve(pool) => {}
                 Head::Front(pool, queue) | Head::Kept(pool, queue) => {
                     if matches!(head, Head::Front(..)) {
                         self.push_next_line(pool);
                     }
                     let all = self.machine.indexes.lines();
-                    self.open(queue, key, || {
+                    self.open_queue_backlog(queue, key, || {
                         let lines = all.range(Lane::min_key_for_rank(queue.clone(), rank)..);
                         lines.take_while(move |(lane, _)| lane.queue == *queue && lane.rank == rank)
                     });

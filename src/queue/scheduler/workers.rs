@@ -173,7 +173,7 @@ impl<'a> Workers<'a> {
     }
 
     /// Returns `false` if no job of a pool has a target.
-    pub(super) fn may_have_target(&mut self, pool: usize) -> bool {
+    pub(super) fn may_start_or_reserve(&mut self, pool: usize) -> bool {
         let Some(known) = self.pools.get(pool) else { return false };
         if known.demand.size.is_one_slot_without_needs() {
             return self.least_loaded(pool).is_some();

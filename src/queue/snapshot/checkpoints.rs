@@ -1,6 +1,6 @@
 //! Writes and restores the snapshot records of checkpoints.
 
-use crate::jobs::checkpoints::limits::{name_error, totals_error, value_error};
+use crate::jobs::checkpoints::limits::{job_totals_limit_error, name_error, oversized_value_error};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -41,11 +41,12 @@ impl Machine {
             let (count, bytes) =
                 job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
             job.checkpoint(&saved.name).is_none()
-                && totals_error(&saved.name, count + 1, bytes + saved.value.len()).is_none()
+                && job_totals_limit_error(&saved.name, count + 1, bytes + saved.value.len())
+                    .is_none()
         };
         let is_valid = self.level >= Level::RESILIENCE
             && name_error(&saved.name).is_none()
-            && value_error(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
+            && oversized_value_error(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
             && is_issued_fence(self, saved.fence)
             && self.jobs.get(&id).is_some_and(|job| has_room(job));
         if !is_valid {

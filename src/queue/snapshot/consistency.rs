@@ -94,7 +94,7 @@ impl Machine {
     /// Checks that no job would wait forever, and that batch counts are correct.
     fn assert_no_endless_waits(&self) {
         for (id, place, waiting) in self.dependencies.edges() {
-            let is_open = self.can_wait_on_job_end(id, place);
+            let is_open = self.is_awaitable_prerequisite(id, place);
             let hears = |due: &Due| match due {
                 Due::Ended { job, below, .. } => *job == id && place < *below,
                 Due::Batch(_) => false,
@@ -145,7 +145,7 @@ impl Machine {
             ..self.clone()
         };
         self.leases.records().for_each(|record| rebuilt.leases.restore(record));
-        self.resource_records().for_each(|record| rebuilt.put_resources(record));
+        self.resource_records().for_each(|record| rebuilt.apply_resource_record(record));
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.enqueue_notification(order, *due);
         }

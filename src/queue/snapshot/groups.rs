@@ -32,11 +32,11 @@ pub(super) struct TurnRecord {
     ungrouped_turn: Turn,
     /// Whether the jobs are suspects, and their size. From level 8 on. Must stay last, because the
     /// default is not serialized.
-    #[serde(default, skip_serializing_if = "is_plain_non_suspect")]
+    #[serde(default, skip_serializing_if = "is_default_size_non_suspect")]
     shape: (bool, Size),
 }
 
-fn is_plain_non_suspect((is_suspect, size): &(bool, Size)) -> bool {
+fn is_default_size_non_suspect((is_suspect, size): &(bool, Size)) -> bool {
     !is_suspect && size.is_one_slot_without_needs()
 }
 

@@ -501,7 +501,7 @@ impl Machine {
                 (self.calendar != Calendar::default())
                     .then(|| encode_part(CALENDAR, &self.calendar)),
             )
-            .chain(chunked_parts_with_size(RESOURCES, GROUP_WORKERS, self.resource_records()))
+            .chain(parts_in_chunks_of(RESOURCES, GROUP_WORKERS, self.resource_records()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
     }
 
@@ -519,10 +519,10 @@ fn chunked_parts<T: Serialize>(
     code: u8,
     items: impl Iterator<Item = T>,
 ) -> impl Iterator<Item = Result<Part, JobId>> {
-    chunked_parts_with_size(code, GROUP_ATTEMPTS, items)
+    parts_in_chunks_of(code, GROUP_ATTEMPTS, items)
 }
 
-fn chunked_parts_with_size<T: Serialize>(
+fn parts_in_chunks_of<T: Serialize>(
     code: u8,
     count: usize,
     mut items: impl Iterator<Item = T>,

@@ -19,7 +19,7 @@ impl Machine {
             .chain(selections)
     }
 
-    pub(super) fn put_resources(&mut self, record: ResourceRecord) {
+    pub(super) fn apply_resource_record(&mut self, record: ResourceRecord) {
         match record {
             ResourceRecord::Offer(worker, offer) => self.allocations.set_offer(&worker, offer),
             ResourceRecord::Grant(grant) => self.allocations.put(grant),
@@ -54,7 +54,7 @@ impl Machine {
         if !is_valid || self.level < Level::RESILIENCE {
             return Err(inconsistency_error("an offer or a grant of resources is invalid"));
         }
-        self.put_resources(record);
+        self.apply_resource_record(record);
         Ok(())
     }
 

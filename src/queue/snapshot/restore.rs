@@ -156,7 +156,7 @@ impl Restore {
             }
             STOPPING => {
                 let List::<StoppingAttempt>(group) = decode(record)?;
-                group.into_iter().try_for_each(|attempt| self.restore_stopping(attempt))
+                group.into_iter().try_for_each(|attempt| self.restore_stopping_attempt(attempt))
             }
             DRAINING => {
                 let List::<WorkerId>(group) = decode(record)?;
@@ -185,7 +185,9 @@ impl Restore {
             RETAINED => {
                 let (machine, List::<(JobId, JobId)>(group)) =
                     (machine_mut(&mut self.machine)?, decode(record)?);
-                group.into_iter().try_for_each(|(reader, id)| machine.restore_retained(reader, id))
+                group
+                    .into_iter()
+                    .try_for_each(|(reader, id)| machine.restore_retaining_reader(reader, id))
             }
             TRAILER => self.restore_trailer(&decode(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),
@@ -493,7 +495,7 @@ impl Restore {
         Ok(())
     }
 
-    fn restore_stopping(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {
+    fn restore_stopping_attempt(&mut self, attempt: StoppingAttempt) -> Result<(), ImageError> {
         let machine = machine_mut(&mut self.machine)?;
         let id = attempt.job;
         if machine.level < Level::ORDERING
@@ -565,7 +567,7 @@ impl Restore {
             }
         }
         for (id, place, waiting) in machine.dependencies.edges() {
-            if !machine.can_wait_on_job_end(id, place)
+            if !machine.is_awaitable_prerequisite(id, place)
                 && due.get(&id).is_none_or(|below| *below <= place)
             {
                 return Err(inconsistency_error(&format!("job {waiting} would wait forever")));

@@ -20,7 +20,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// Creates the cron `c`, which has a failure command.
 fn rig(level: Level, options: Options) -> Rig {
     let mut rig = Rig::at_level(level);
-    rig.register_commands("w", 8);
+    rig.register_command_worker("w", 8);
     let on_failure = Some(Arc::new("./notify".into()));
     let options = Options::shared(Options { on_failure, ..options });
     add(&mut rig, NewCron { options, ..cron("c", Missed::Skip) }, 10_000);

@@ -330,7 +330,7 @@ fn replace(rig: &mut Rig, cron: NewCron, next: u64) -> Outcome {
 }
 
 #[test]
-fn replaced_cron_keeps_its_pause_counters_and_due_slot() {
+fn replaced_cron_keeps_paused_state_counters_and_due_slot() {
     let every = |length| NewCron { spec: format!("@every {length}"), ..cron("c", Missed::Once) };
     let replaced = |next: Option<u64>| {
         Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
@@ -389,7 +389,7 @@ proptest! {
 
     /// Two leaders propose slots in any order, late or repeatedly. No slot may create two jobs.
     #[test]
-    fn slots_have_one_job_each_in_any_order_of_proposals(
+    fn slot_creates_at_most_one_job_in_any_proposal_order(
         steps in prop::collection::vec((0u64..30_000, 0usize..3, any::<bool>()), 1..60),
         missed in prop::sample::select(Missed::ALL.to_vec()),
     ) {

@@ -89,7 +89,7 @@ impl Rig {
 
     /// Registers the command worker `w`.
     pub(crate) fn with_worker(mut self, slots: u32) -> Self {
-        self.register_commands("w", slots);
+        self.register_command_worker("w", slots);
         self
     }
 
@@ -208,7 +208,7 @@ impl Rig {
     }
 
     /// Registers incarnation 1 of a command worker.
-    pub(crate) fn register_commands(&mut self, name: &str, slots: u32) {
+    pub(crate) fn register_command_worker(&mut self, name: &str, slots: u32) {
         let outcome = self.register(registration(name, 1, slots, Serves::Commands));
         assert_eq!(outcome, RegisterOutcome::Registered);
     }

@@ -119,7 +119,7 @@ fn entries_and_workers_record_their_token() {
     let owner = rig.machine.worker(&worker("w")).unwrap().owner;
     assert_eq!(owner, Some("k7qm2xpa".parse().unwrap()));
     // Later anonymous commands are not attributed to the previous user.
-    rig.register_commands("v", 1);
+    rig.register_command_worker("v", 1);
     assert_eq!(rig.machine.worker(&worker("v")).unwrap().owner, None);
     assert_eq!(snapshot_round_trip(&rig.machine), rig.machine);
 }

@@ -87,7 +87,7 @@ impl Usage {
     }
 
     /// Adds the queue's growth since `earlier` to `bytes`. The growth may be negative.
-    fn add_growth(self, earlier: Self, bytes: u64) -> u64 {
+    fn adjust_for_queue_growth(self, earlier: Self, bytes: u64) -> u64 {
         bytes.saturating_add(self.queue_bytes).saturating_sub(earlier.queue_bytes)
     }
 }
@@ -113,8 +113,10 @@ impl DiskRoom {
         let written = now.written_since(then);
         Self {
             free_bytes: self.free_bytes.saturating_sub(written),
-            snapshot_bytes: now.add_growth(then, self.snapshot_bytes),
-            output_bytes: self.output_bytes.saturating_sub(now.add_growth(then, written) / 2),
+            snapshot_bytes: now.adjust_for_queue_growth(then, self.snapshot_bytes),
+            output_bytes: self
+                .output_bytes
+                .saturating_sub(now.adjust_for_queue_growth(then, written) / 2),
             ..self
         }
     }
@@ -341,13 +343,13 @@ mod tests {
     }
 
     #[test]
-    fn partly_written_snapshot_counts_towards_its_space() {
+    fn partly_written_snapshot_reduces_the_free_space_needed() {
         assert!(!is_short(&disk(4 * GIB, 5 * GIB, 8 * GIB), 8 * GIB));
         assert!(is_short(&disk(4 * GIB, 4 * GIB, 8 * GIB), 8 * GIB));
     }
 
     #[test]
-    fn small_queue_ignores_other_disk_usage() {
+    fn small_queue_accepts_jobs_on_a_nearly_full_disk() {
         let disk = disk(needed_bytes(100 * GIB, 100), 0, 100);
         assert!(!is_short(&disk, 100));
         assert!(is_short(&disk, 101));

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn small_queue_ignores_other_memory_usage() {
+    fn small_queue_accepts_jobs_when_memory_is_nearly_full() {
         let mut room = Room::default();
         room.look(cgroup_memory(512, 1), MIB);
         assert_eq!(room.short_of(16 * MIB - 1), None);

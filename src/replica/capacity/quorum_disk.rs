@@ -44,7 +44,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
-    pub(in crate::replica) fn has_current_majority_where(
+    pub(in crate::replica) fn has_in_sync_majority_where(
         &self,
         is_fit: impl Fn(NodeId) -> bool,
     ) -> bool {
@@ -66,7 +66,7 @@ impl<W> Replica<W> {
             return Some(self.raft.id());
         }
         let short = self.voter_ids().find(|id| self.is_short_of_disk(*id))?;
-        let is_spare = self.has_current_majority_where(|id| !self.is_short_of_disk(id));
+        let is_spare = self.has_in_sync_majority_where(|id| !self.is_short_of_disk(id));
         (!is_spare || is_planted(Bug::ShortageOfOneStopsAll)).then_some(short)
     }
 
@@ -188,7 +188,7 @@ impl<W> Replica<W> {
 
     /// Sends a snapshot to each paused follower once the queue has shrunk. The follower's own copy
     /// of the queue keeps its disk short, and cannot shrink without entries.
-    pub(in crate::replica) fn snapshot_paused_followers(&mut self) {
+    pub(in crate::replica) fn send_snapshots_to_paused_peers(&mut self) {
         let members = self.raft.configuration().members().map(|member| member.id);
         let paused: Vec<_> = members.filter(|id| self.raft.is_replication_paused(*id)).collect();
         for id in paused {
@@ -208,7 +208,7 @@ impl<W> Replica<W> {
     fn should_pause_follower(&self, id: NodeId) -> bool {
         let Some(room) = self.disk_room_of(id).filter(DiskRoom::is_short) else { return false };
         match self.raft.is_replication_paused(id) {
-            true => self.has_current_majority_where(|other| other != id),
+            true => self.has_in_sync_majority_where(|other| other != id),
             false => self.capacity.disk.is_full(&room) && self.node_blocking_submits().is_none(),
         }
     }

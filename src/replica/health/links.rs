@@ -58,7 +58,7 @@ impl<W> Replica<W> {
     }
 
     /// Records that a part of a message arrived at the time `at`. Call this before a turn.
-    pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks) {
+    pub(crate) fn record_partial_arrival(&mut self, from: NodeId, at: Ticks) {
         self.raft.record_partial_message(from, at, self.now);
     }
 

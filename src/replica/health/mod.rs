@@ -143,9 +143,9 @@ impl<W> Replica<W> {
             self.refresh_log_clock();
             self.release_entries();
             self.request_cleanup();
-            self.snapshot_paused_followers();
+            self.send_snapshots_to_paused_peers();
             self.log_findings();
-            self.transfer_if_unfit();
+            self.hand_over_if_disk_slow_or_full();
         }
     }
 
@@ -192,7 +192,7 @@ impl<W> Replica<W> {
 
     /// Transfers leadership if this node's disk is slow or full, and a majority is better off. The
     /// leader applies an entry only once its own disk has it, so that disk delays every request.
-    fn transfer_if_unfit(&mut self) {
+    fn hand_over_if_disk_slow_or_full(&mut self) {
         let Some(leader) = &self.leader else { return };
         let sync_ms = self.raft.min_recent_sync_ticks() * TICK_MS;
         let is_slow = sync_ms >= SLOW_SYNC_MS;
@@ -211,7 +211,7 @@ impl<W> Replica<W> {
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };
         let successor = self.raft.successor(is_better).filter(|id| is_better(*id));
-        if let Some(to) = successor.filter(|_| self.has_current_majority_where(is_better))
+        if let Some(to) = successor.filter(|_| self.has_in_sync_majority_where(is_better))
             && self.raft.transfer(Some(to)).is_ok()
             && let Some(leader) = &mut self.leader
         {

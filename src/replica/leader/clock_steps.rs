@@ -103,7 +103,7 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn next_stamp(&mut self) -> (Millis, Option<Command>) {
         self.update_clock_offset();
         let stamp = self.clock.stamp(self.wall, self.now, self.voter_count());
-        let may_purge = self.clock.take_skipped_downtime()
+        let may_purge = self.clock.take_downtime_skipped_flag()
             && self.raft.configuration().level >= Level::RESILIENCE
             && self.machine.now() > Millis(0);
         (stamp, may_purge.then_some(Command::ChangeClock(ClockChange::KeepJobs(KEEP_JOBS_MS))))

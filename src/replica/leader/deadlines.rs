@@ -77,7 +77,7 @@ impl<W> Replica<W> {
         let overdue = overdue.filter(|attempt| self.deadlines.is_time_used_up(attempt, self.now));
         let overdue: Vec<_> = overdue.map(|attempt| (attempt.job, attempt.fence)).collect();
         let draining: Vec<_> =
-            leader.liveness.draining_changes(&self.machine).take(PER_ENTRY_MAX).collect();
+            leader.liveness.unrecorded_drain_states(&self.machine).take(PER_ENTRY_MAX).collect();
         let commands = [
             (!overdue.is_empty()).then_some(Command::ExpireAttempts(overdue)),
             (!draining.is_empty()).then_some(Command::MarkDraining(draining)),

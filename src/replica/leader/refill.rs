@@ -40,7 +40,9 @@ pub(in crate::replica) struct Refills {
 
 impl Refills {
     /// Returns the parts of the reports that affect scheduling.
-    pub(in crate::replica) fn scheduling_updates(reports: &[AttemptReport]) -> Vec<StatusUpdate> {
+    pub(in crate::replica) fn summarize_for_scheduling(
+        reports: &[AttemptReport],
+    ) -> Vec<StatusUpdate> {
         let summary = |AttemptReport { update, .. }: &AttemptReport| StatusUpdate {
             verdict: Verdict {
                 output: Bytes::new(),
@@ -87,7 +89,7 @@ impl Refills {
     }
 
     /// Returns whether a job with a higher priority is submitted in an entry after `applied`.
-    fn is_outranked(&self, priority: u8, applied: Index) -> bool {
+    fn has_higher_priority_submit(&self, priority: u8, applied: Index) -> bool {
         self.submitted.iter().skip(usize::from(priority) + 1).any(|last| *last > applied)
     }
 
@@ -115,7 +117,9 @@ impl<W> Replica<W> {
         let Some(leader) = &self.leader else { return };
         pairs.retain(|pair| {
             let job = predicted.job(pair.job);
-            job.is_some_and(|job| !leader.refills.is_outranked(job.options().priority, applied))
+            job.is_some_and(|job| {
+                !leader.refills.has_higher_priority_submit(job.options().priority, applied)
+            })
         });
         if !pairs.is_empty() {
             self.assign(pairs);

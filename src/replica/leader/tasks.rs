@@ -5,7 +5,7 @@ use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{
-    Memory, Proposed, may_place, place_with_memory, schedule_with_memory,
+    Memory, Proposed, may_place, place_with_history, schedule_with_history,
 };
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -133,7 +133,7 @@ impl<W> Replica<W> {
     pub(super) fn choose_assignments(&mut self, predicted: Option<&Machine>) -> Vec<Pair> {
         self.with_scheduler(|machine, is_available, proposed, memory| {
             let machine = predicted.unwrap_or(machine);
-            schedule_with_memory(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
+            schedule_with_history(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
         })
     }
 
@@ -184,7 +184,7 @@ impl<W> Replica<W> {
             return Vec::new();
         }
         self.with_scheduler(|machine, is_available, proposed, memory| {
-            place_with_memory(machine, is_available, proposed, memory, jobs).unwrap_or_default()
+            place_with_history(machine, is_available, proposed, memory, jobs).unwrap_or_default()
         })
     }
 

@@ -240,7 +240,7 @@ impl Liveness {
 
     /// Returns each worker whose last heartbeat disagrees with `machine` about whether the worker
     /// is draining.
-    pub(super) fn draining_changes(
+    pub(super) fn unrecorded_drain_states(
         &self,
         machine: &Machine,
     ) -> impl Iterator<Item = (WorkerId, Incarnation, bool)> {
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn handover_spares_a_worker_that_has_contacted_this_leader() {
+    fn inherited_lease_age_is_ignored_after_a_heartbeat_from_the_worker() {
         let worker = WorkerId::new("w").unwrap();
         let mut next = presumed_liveness(&worker, 1000);
         next.hear(&worker, Incarnation(7), false, Ticks(1010));

@@ -121,7 +121,7 @@ impl Planner<'_> {
         }
         match (self.health)(id) {
             Health::Gone => Ok(()),
-            Health::Unsure => Err(uncertain_node_error(id)),
+            Health::Unsure => Err(unknown_liveness_error(id)),
             Health::Responsive | Health::Behind => Err(rejection(format!(
                 "node {id} is running, at {addr}, so it cannot be replaced. Check --id, or stop \
                  that node first"
@@ -146,7 +146,7 @@ impl Planner<'_> {
                 next.remove(id);
                 Ok(())
             }
-            Health::Unsure if !is_voter => Err(uncertain_node_error(id)),
+            Health::Unsure if !is_voter => Err(unknown_liveness_error(id)),
             Health::Gone | Health::Unsure | Health::Behind | Health::Responsive => {
                 Err(rejection(format!(
                     "{addr} is the address of node {id}. To replace that node, use --id {id} \
@@ -208,7 +208,7 @@ impl Planner<'_> {
             return Ok(next);
         }
         if let Some(id) = with(Health::Unsure).next() {
-            return Err(uncertain_node_error(id));
+            return Err(unknown_liveness_error(id));
         }
         Err(rejection(format!(
             "without node {id} there would be no majority: {needed} of the nodes {} must be \
@@ -225,7 +225,7 @@ impl Planner<'_> {
     }
 }
 
-fn uncertain_node_error(id: NodeId) -> Refusal {
+fn unknown_liveness_error(id: NodeId) -> Refusal {
     Refusal::unavailable(format!(
         "it is not clear yet whether node {id} is running; retry in a moment"
     ))

@@ -200,7 +200,7 @@ fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> 
         )));
     }
     let job = job_of_attempt(machine, id, fence)?;
-    let purged = machine.purged_inputs(job);
+    let purged = machine.count_purged_inputs(job);
     if purged > 0 && !partial {
         return Err(Refusal::failed_precondition(format!(
             "{purged} of the inputs of job {id} were purged; use `--partial`, or `partial` in a \

@@ -64,7 +64,7 @@ pub(super) fn undo_requests() -> impl Iterator<Item = Request> {
     });
     let workers = (0..WORKERS_MAX)
         .map(|number| Request::ChangeWorker { worker: worker::name(number), intake: Intake::Open });
-    queues.chain(workers).chain(crons::removals()).chain(groups::rule_removals())
+    queues.chain(workers).chain(crons::removals()).chain(groups::rule_removal_requests())
 }
 
 fn queue(name: &str) -> QueueName {

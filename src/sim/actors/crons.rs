@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_detected() {
+    fn each_cron_schedule_violation_is_detected() {
         let mut twice = CronWatch::default();
         assert_eq!(
             check_fire(&mut twice, 100_000, 102_000, submitted_slot(100_000), 100_005),

@@ -61,7 +61,7 @@ fn random_rule_change(queue: QueueName, mode: u64, rng: &mut Rng) -> Request {
 }
 
 /// Removes all rules for groups.
-pub(super) fn rule_removals() -> impl Iterator<Item = Request> {
+pub(super) fn rule_removal_requests() -> impl Iterator<Item = Request> {
     let changes = [GroupRuleChange::Limit(None), GroupRuleChange::Rate(None)];
     (0..2).flat_map(move |side| {
         changes.map(|change| Request::ChangeGroupRules { queue: queue(side), change })

@@ -161,7 +161,7 @@ impl Guard {
     }
 
     /// Sends `SIGTERM` to the guard and to each command's shell, as a service manager would.
-    pub(super) fn signal_all(&mut self, now: u64) {
+    pub(super) fn sigterm_guard_and_shells(&mut self, now: u64) {
         self.events.push(Event::Signalled);
         self.commands
             .values_mut()

@@ -319,7 +319,7 @@ impl Worker {
             return false;
         };
         if let Some(guard) = process.guard().filter(|_| signals_all) {
-            guard.signal_all(self.clock.to_local(now));
+            guard.sigterm_guard_and_shells(self.clock.to_local(now));
         }
         home.is_stopping = true;
         self.request_stop();

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_a_fence_twice_is_detected() {
+    fn starting_the_same_attempt_twice_is_detected() {
         let mut holders = Holders::default();
         holders.begin(1, JOB, Fence(10)).unwrap();
         holders.leave(1, JOB);

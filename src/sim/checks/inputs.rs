@@ -25,8 +25,8 @@ impl Reader {
         let arrays = machine.inputs_of(job).filter(|input| input.is_array());
         Some(Self {
             sequence: job.sequence,
-            purged_inputs: machine.purged_inputs(job),
-            purged_elements: arrays.map(|array| machine.purged_inputs(array)).sum(),
+            purged_inputs: machine.count_purged_inputs(job),
+            purged_elements: arrays.map(|array| machine.count_purged_inputs(array)).sum(),
         })
     }
 }

@@ -364,7 +364,7 @@ fn voted_for(from: NodeId, to: NodeId, message: &Message) -> Option<NodeId> {
 
 /// Checks that an outgoing message claims only state that is durable on the sender's disk (Raft
 /// paper, Figure 2).
-pub(in crate::sim) fn check_claims_durable(
+pub(in crate::sim) fn check_sent_state_is_durable(
     from: NodeId,
     to: NodeId,
     message: &Message,

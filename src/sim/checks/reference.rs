@@ -254,7 +254,7 @@ impl Reference {
                     self.order.check_assignments(&self.machine, &applied.events, &self.members)?;
                     self.groups.on_applied(&self.machine, command, failures)?;
                     self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
-                    self.reposition_command_jobs(command, entry.index);
+                    self.reposition_affected_jobs(command, entry.index);
                     bulk.jobs().for_each(|job| self.update_ready_position(job, entry.index));
                     self.event_history.push(
                         entry.index,
@@ -307,7 +307,7 @@ impl Reference {
     }
 
     /// Updates the positions of jobs that a command can move without an event.
-    fn reposition_command_jobs(&mut self, command: &Command, index: Index) {
+    fn reposition_affected_jobs(&mut self, command: &Command, index: Index) {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "the others have events, or move no job"

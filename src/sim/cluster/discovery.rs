@@ -151,7 +151,7 @@ impl World {
 
     /// Returns whether two nodes can connect. Each node must support the other's level. If a node
     /// has recorded the other's directory, that directory must match.
-    pub(in crate::sim) fn may_link(&self, one: NodeId, other: NodeId) -> bool {
+    pub(in crate::sim) fn can_nodes_connect(&self, one: NodeId, other: NodeId) -> bool {
         let follows = |this: NodeId, that: NodeId| {
             let needed = self.replica(that).map(|it| it.raft().configuration().level);
             self.nodes.get(node_index(this)).is_none_or(|node| Some(node.level_max) >= needed)

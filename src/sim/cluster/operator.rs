@@ -93,7 +93,7 @@ impl World {
                 let Some(node) = self.nodes.iter_mut().find(is_lost) else { return };
                 node.down_reason = None;
                 let id = node.id;
-                self.start_at(id, self.now + 1);
+                self.schedule_node_start(id, self.now + 1);
             }
             OperatorTask::Remove | OperatorTask::ReplaceLost | OperatorTask::ReplaceRunning => {}
         }
@@ -212,7 +212,7 @@ impl World {
             {
                 (node.name, node.down_reason) = (member.id, None);
                 self.report.replaced += u64::from(applicant.replace);
-                self.start_at(id, self.now + 1);
+                self.schedule_node_start(id, self.now + 1);
             }
             let is_left_over = |node: &Node| node.down_reason.is_none() && !self.is_member(node);
             if self.healed_at.is_some() && self.nodes.get(node_index(id)).is_some_and(is_left_over)

@@ -156,7 +156,7 @@ impl Restores {
         (node.disk, node.wall_ahead_ms) = (disk, 0);
         world.durable.first_mut().ok_or("no disk")?.record_batch(&new_cluster::first_batch(&meta));
         world.queue = Queue::default();
-        world.start_at(NODE, world.now);
+        world.schedule_node_start(NODE, world.now);
         world.begin_round();
         Ok(world)
     }

@@ -127,7 +127,7 @@ impl World {
             transfer.lives = lives;
         }
         let (now, addressee) = (self.now, transfer.send.to);
-        let reaches = self.may_link(from, to)
+        let reaches = self.can_nodes_connect(from, to)
             && self.route_to(from, addressee) == Some(to)
             && self.network.can_reach(now, from, to)
             && self.network.can_reach(now, to, from);

@@ -39,7 +39,7 @@ impl World {
         node.disk.set_full(now < node.full_until);
         node.settings = Settings::random(node.name, &mut node.rng);
         if self.is_scaled {
-            node.settings = node.settings.clone().scaled();
+            node.settings = node.settings.clone().with_scaled_down_defaults();
         }
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
             Ok(opened) => self.start_from(id, opened),
@@ -65,14 +65,14 @@ impl World {
                 let after = node.rng.u64(20..1000);
                 // A node that has started healing continues, even if `--heal` is not given again.
                 node.heals_on_start = heals && (!hurts || node.rng.bool());
-                self.start_at(id, now + after);
+                self.schedule_node_start(id, now + after);
                 Ok(())
             }
             StartError::Damaged(why) if node.is_damaged && !heals => {
                 self.report.damaged += u64::from(node.damage.replace(why).is_none());
                 if let Some(after_ms) = if hurts { node.heal_after_ms } else { Some(0) } {
                     node.heals_on_start = true;
-                    self.start_at(id, now + after_ms.max(1));
+                    self.schedule_node_start(id, now + after_ms.max(1));
                 }
                 Ok(())
             }

@@ -187,7 +187,7 @@ impl Store {
     }
 
     /// Returns whether the next segment needs to be prepared.
-    pub(super) fn wants_segment(&self) -> bool {
+    pub(super) fn needs_next_segment(&self) -> bool {
         self.spare.file.is_none()
     }
 

@@ -6,7 +6,7 @@ use crate::replica::capacity::disk::Cleanup;
 use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
-use crate::sim::checks::oracle::check_claims_durable;
+use crate::sim::checks::oracle::check_sent_state_is_durable;
 use crate::sim::cluster::new_disks::check_stays_empty;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::{StartError, Store};
@@ -216,13 +216,13 @@ impl World {
 
     /// Sends a node's condition to the other nodes, if both ends have a control link.
     fn report_condition(&mut self, from: NodeId, mut condition: Condition) {
-        condition.links.iter_mut().for_each(|links| self.report_partial_messages(from, links));
+        condition.links.iter_mut().for_each(|links| self.add_partial_bytes_to_report(from, links));
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
         let is_linked = |node: &&Node| {
             self.route_to(from, node.name) == Some(node.id)
-                && self.may_link(from, node.id)
+                && self.can_nodes_connect(from, node.id)
                 && self.network.can_reach(self.now, from, node.id)
         };
         let peers = supporting.filter(|node| node.id != from).filter(is_linked);
@@ -237,7 +237,7 @@ impl World {
     fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
         if self
             .replica(from)
-            .is_some_and(|it| it.raft().should_bypass_entries(self.node_id_of(to), message))
+            .is_some_and(|it| it.raft().should_overtake_entries(self.node_id_of(to), message))
         {
             return None;
         }
@@ -259,10 +259,12 @@ impl World {
         let now = self.now;
         let Some(disk) = self.durable.get(node_index(from)) else { return Ok(()) };
         let name = self.node_id_of(from);
-        check_claims_durable(name, addressee, &message.message, disk)?;
+        check_sent_state_is_durable(name, addressee, &message.message, disk)?;
         let Some(node) = self.nodes.get(node_index(from)) else { return Ok(()) };
         let dir = node.dir;
-        let Some(to) = self.route_to(from, addressee).filter(|to| self.may_link(from, *to)) else {
+        let Some(to) =
+            self.route_to(from, addressee).filter(|to| self.can_nodes_connect(from, *to))
+        else {
             return Ok(());
         };
         let to_dir = self.nodes.get(node_index(to)).map(|node| node.dir).unwrap_or_default();
@@ -343,7 +345,7 @@ impl World {
             return Ok(());
         }
         let written = store.append(now);
-        let wants_segment = store.wants_segment();
+        let wants_segment = store.needs_next_segment();
         match written {
             Ok(Some(batch)) => {
                 if let Some(durable) = self.durable.get_mut(node_index(id)) {

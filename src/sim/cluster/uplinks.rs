@@ -154,12 +154,12 @@ impl World {
         let ticks = node.ticks(now);
         let Some(replica) = &mut node.replica else { return };
         for (from, age_ms) in ages {
-            replica.record_arrival(from, Ticks(ticks.0.saturating_sub(age_ms / TICK_MS)));
+            replica.record_partial_arrival(from, Ticks(ticks.0.saturating_sub(age_ms / TICK_MS)));
         }
     }
 
     /// Adds the incomplete messages on a node's connections to its report.
-    pub(super) fn report_partial_messages(&self, id: NodeId, links: &mut Links) {
+    pub(super) fn add_partial_bytes_to_report(&self, id: NodeId, links: &mut Links) {
         for (link, queue) in self.uplinks.queues.iter().filter(|(link, _)| link.to == id) {
             match link.is_bulk {
                 true => links.snapshot_bytes = Some(queue.offset + queue.sent_bytes),

@@ -196,7 +196,7 @@ mod tests {
         Record { client: 7, job: JobId([1; 16]), invoked_us, returned_us, op }
     }
 
-    fn created_op() -> Op {
+    fn successful_submit_op() -> Op {
         Op::Submit { content: 1 << 60, repeated: false, outcome: Some(Submitted::Created) }
     }
 
@@ -208,7 +208,7 @@ mod tests {
     fn record_round_trips_through_a_json_line() {
         let seen = Seen { status: Status::Running, attempt: 1, fence: u64::MAX, result: 0 };
         let ops = [
-            created_op(),
+            successful_submit_op(),
             Op::Look { seen: Some(seen) },
             Op::Look { seen: None },
             Op::Cancel { repeated: true, outcome: Some(Cancelled::Ended(Some(Status::Failed))) },
@@ -241,7 +241,7 @@ mod tests {
             let seen = Seen { status: Status::Cancelled, attempt: 1, fence: 0, result: 0 };
             [
                 record(0, Some(10), Op::Cancel { repeated, outcome }),
-                record(20, Some(30), created_op()),
+                record(20, Some(30), successful_submit_op()),
                 record(40, Some(50), Op::Look { seen: Some(seen) }),
             ]
         };
@@ -255,14 +255,14 @@ mod tests {
         let seen = Seen { status: Status::Running, attempt: 1, fence: 4096, result: 0 };
         let look = Op::Look { seen: Some(seen) };
         let late = [
-            record(0, Some(1), created_op()),
+            record(0, Some(1), successful_submit_op()),
             record(10, Some(11), look.clone()),
             record(20, Some(21), assigned.clone()),
         ];
         assert_eq!(verdict(&late), None);
         let pending = Seen { status: Status::Pending, fence: 0, ..seen };
         let back = [
-            record(0, Some(1), created_op()),
+            record(0, Some(1), successful_submit_op()),
             record(10, Some(11), assigned),
             record(20, Some(21), Op::Look { seen: Some(pending) }),
         ];
@@ -271,8 +271,10 @@ mod tests {
 
     #[test]
     fn undecided_history_fails_the_check() {
-        let records =
-            [record(0, Some(1), created_op()), record(2, Some(3), Op::Look { seen: None })];
+        let records = [
+            record(0, Some(1), successful_submit_op()),
+            record(2, Some(3), Op::Look { seen: None }),
+        ];
         let checked = check_jobs(&JobModel::default(), &records, 1);
         assert!(checked.fault().unwrap().contains("undecided"));
     }

@@ -76,7 +76,7 @@ impl Hosts {
         self.run_for(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
             hosts.condition.advance(&mut hosts.world, since_ms);
             hosts.check_progress(since_ms)?;
-            hosts.check_log_time_ignores_steps()?;
+            hosts.check_log_time_not_ahead()?;
             if hosts.start_count() != starts {
                 return Err("a node exited; expected every node to keep running".into());
             }
@@ -86,7 +86,7 @@ impl Hosts {
             Ok(())
         })?;
         Condition::end(&mut self.world);
-        self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_log_time_ignores_steps())?;
+        self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_log_time_not_ahead())?;
         self.check_recovery()?;
         backlog::run(&mut self.world, &mut self.rng)
     }
@@ -145,7 +145,7 @@ impl Hosts {
     }
 
     /// Checks that the log time has not followed a step of the wall clocks.
-    fn check_log_time_ignores_steps(&self) -> Result<(), Violation> {
+    fn check_log_time_not_ahead(&self) -> Result<(), Violation> {
         match self.world.leader_machine().map(Machine::now) {
             Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => Err(format!(
                 "the log's time is ahead of real time; expected at most {CLOCK_ERROR_MS_MAX} ms, \

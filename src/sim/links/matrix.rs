@@ -76,7 +76,7 @@ impl Matrix {
         let began = trial.world.now;
         let result = self.check_invariants(trial, began).and_then(|()| match self.has_stalls() {
             true => Ok(false),
-            false => check_approved_stop(trial, to_stop),
+            false => check_progress_after_safe_stop(trial, to_stop),
         });
         result.map_err(|why| {
             format!("{why} ({} ms into these faults:{self})", trial.world.now - began)
@@ -135,7 +135,10 @@ impl Matrix {
 }
 
 /// Checks the third invariant.
-fn check_approved_stop(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, Violation> {
+fn check_progress_after_safe_stop(
+    trial: &mut Trial,
+    to_stop: Option<NodeId>,
+) -> Result<bool, Violation> {
     let Some(health) = trial.health().filter(|it| it.status.from_leader) else { return Ok(false) };
     let quorum = majority(trial.ids().count());
     let may_stop =

@@ -310,7 +310,7 @@ impl<D: Disk> Log<D> {
             self.begin_record();
             self.builder.add(&Item::Base(last));
             self.builder.add(&Item::HardState(self.hard));
-            self.add_body(batch);
+            self.add_batch_items_to_record(batch);
         }
         let place = Place { salt: self.salt, segment: self.number };
         let length = self.builder.bytes();
@@ -320,7 +320,7 @@ impl<D: Disk> Log<D> {
         synced.map_err(fatal)?;
         self.seq += 1;
         self.last_offset = self.offset;
-        self.catalogue_batch_position(batch, self.offset, self.offset + length)?;
+        self.record_batch_position(batch, self.offset, self.offset + length)?;
         self.offset += length;
         Ok(Cost { bytes: length, sync })
     }
@@ -384,10 +384,10 @@ impl<D: Disk> Log<D> {
         if let Some(hard) = batch.hard_state {
             self.builder.add(&Item::HardState(hard));
         }
-        self.add_body(batch);
+        self.add_batch_items_to_record(batch);
     }
 
-    fn add_body(&mut self, batch: &Persist) {
+    fn add_batch_items_to_record(&mut self, batch: &Persist) {
         if let Some(meta) = &batch.reset {
             self.builder.add(&Item::Reset(meta.clone()));
         }
@@ -422,7 +422,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Records a batch's position in the catalogue.
-    fn catalogue_batch_position(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
+    fn record_batch_position(&mut self, batch: &Persist, from: u64, to: u64) -> io::Result<()> {
         let mut catalogue = lock(&self.shared);
         if let Some(meta) = &batch.reset {
             catalogue.blocks.reset(meta.index);

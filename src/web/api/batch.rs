@@ -276,7 +276,7 @@ pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'s
     let ids = parse_ids(&body.ids)?;
     let mode = RetryMode { ignores_after: body.ignore_after, restarts: body.restart };
     let correction = body.correction()?;
-    let results = call.client().retry_corrected(&ids, &correction, mode).await?;
+    let results = call.client().find_elements_and_retry(&ids, &correction, mode).await?;
     let retried = succeeded_ids(&ids, &results);
     let stale = StaleShape::new(&call.client().jobs_with_stale_inputs(&retried).await);
     let warning = oversized_job_warning(&call, &retried, &correction).await;

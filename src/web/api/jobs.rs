@@ -172,7 +172,7 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let id: JobId = call.name()?;
     let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
-    let job = call.client().get_job_if_completed(id).await?;
+    let job = call.client().get_completed_job_or_error(id).await?;
     if job.is_stdout_cut() && !partial {
         let text =
             format!("{}; add ?partial=true to get the partial result", job.truncation_message());

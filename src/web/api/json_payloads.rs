@@ -36,7 +36,7 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T
 }
 
 fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    let quoted = quote_values(body, |text| payload_of(text).map(|payload| vec![payload]));
+    let quoted = stringify_json_values(body, |text| payload_of(text).map(|payload| vec![payload]));
     let body = quoted.as_ref().map_or(body, String::as_bytes);
     // serde buffers the flattened keys of a cron.
     input_limits::check_json_tree_limits(body).map_err(serde_json::Error::custom)?;
@@ -49,7 +49,7 @@ fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
         Ok(parsed) => return Ok(parsed),
         Err(error) => error,
     };
-    let Some(mut quoted) = quote_values(body, payloads_of_jobs) else { return Err(error) };
+    let Some(mut quoted) = stringify_json_values(body, payloads_of_jobs) else { return Err(error) };
     let error = match (quoted.len() > body.len()).then(|| serde_json::from_str(&quoted)) {
         Some(Ok(parsed)) => return Ok(parsed),
         Some(Err(error)) => error,
@@ -80,7 +80,7 @@ fn blank_jobs_before(body: &mut String, error: &serde_json::Error) {
 }
 
 /// Quotes the values that `find` returns. They are slices of the body, in order.
-fn quote_values(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
+fn stringify_json_values(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
     let text = str::from_utf8(body).ok()?;
     let (mut quoted, mut copied) = (String::with_capacity(text.len()), 0);
     for value in find(text)? {

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_allow_new_keys() {
+    fn response_schemas_allow_additional_properties() {
         let all = openapi::describe(ROUTES).unwrap();
         let paths = all["paths"].as_object().unwrap().values();
         let operations = paths.flat_map(|methods| methods.as_object().unwrap().values());

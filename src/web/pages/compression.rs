@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gzip_is_used_only_if_asked_for_by_this_site() {
+    fn gzip_is_used_only_if_accepted_and_the_request_is_not_cross_origin() {
         for (codings, site, expected) in [
             ("gzip, deflate, br", "same-origin", true),
             ("br;q=1.0, GZIP; q=0.5", "none", true),

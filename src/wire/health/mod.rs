@@ -31,11 +31,11 @@ pub(crate) struct Health {
 
 #[derive(Serialize, Deserialize)]
 struct FindingsBody {
-    #[serde(default, deserialize_with = "deserialize_some_findings")]
+    #[serde(default, deserialize_with = "deserialize_optional_findings")]
     findings: Option<Vec<Finding>>,
 }
 
-fn deserialize_some_findings<'de, D: serde::Deserializer<'de>>(
+fn deserialize_optional_findings<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<Finding>>, D::Error> {
     list(from).map(Some)

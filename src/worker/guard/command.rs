@@ -58,7 +58,7 @@ pub(super) fn run(
                 }
                 // Nothing waits for this event, so a short command reports its start with its exit.
                 let started = Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() };
-                if let Err(error) = channels.events.defer(&started, EVENTS_MAX) {
+                if let Err(error) = channels.events.send_buffered(&started, EVENTS_MAX) {
                     log::debug!("cannot write to the node: {error}");
                 }
                 let verdict = supervise(start, pid, output, table, channels, &mut account);

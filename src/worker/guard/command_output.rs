@@ -41,7 +41,7 @@ impl OutputChannels {
 
     /// Queues a measurement, which is written with the next event or within a tick.
     pub(super) fn queue_measurement(&self, measurement: Measurement) {
-        if self.events.defer(&measurement, EVENTS_MAX).is_err() {
+        if self.events.send_buffered(&measurement, EVENTS_MAX).is_err() {
             log::debug!("the pipe to the node is closed");
         }
     }

@@ -188,7 +188,7 @@ impl Launcher {
         let (stdout_path, stderr_path) = (stdout_path?, stderr_path?);
         let user = self.surroundings.user.as_ref().map(User::credentials).transpose()?;
         // Without a mark, a process is identified by its environment.
-        let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.limit()];
+        let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.to_rlimit()];
         limits.extend(self.surroundings.open_files.map(open_files_limit));
         // The write ends are dropped on return, so that the pipes can reach EOF.
         let (pipes, stdout, stderr) = Pipes::open()?;

@@ -257,7 +257,7 @@ impl Guard {
         let earliest = std::mem::replace(&mut self.signals_checked_at, Moment::now());
         if self.wakeup_receiver.take_signal() {
             self.is_signalled = true;
-            self.table.lock().guard_signalled(earliest);
+            self.table.lock().record_guard_stop_signal(earliest);
             self.forget_signal_at = Some(Moment::now().after(SIGNAL_RECENT));
         }
         if self.is_signalled && self.try_send(&Event::Signalled, EVENTS_MAX) {

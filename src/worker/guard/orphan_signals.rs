@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orphan_signal_is_shared_only_if_the_guard_is_signalled_with_it() {
+    fn orphan_and_guard_signals_are_correlated_only_if_close_in_time() {
         for (earliest_ms, shared) in [(0, Some(15)), (1250, Some(15)), (1251, None)] {
             let mut signals = OrphanSignals::default();
             signals.record_orphan_killed(15, Moment(1000));

@@ -32,7 +32,7 @@ pub(in crate::worker) fn rlimit_marker_for_guard(guard: &str) -> u64 {
 
 impl Mark {
     /// Returns the limit that marks a process and its future descendants.
-    pub(super) fn limit(self) -> (Resource, Rlimit) {
+    pub(super) fn to_rlimit(self) -> (Resource, Rlimit) {
         (Resource::Locks, Rlimit { current: Some(self.fence.0), maximum: Some(self.guard) })
     }
 

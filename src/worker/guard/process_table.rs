@@ -225,7 +225,7 @@ impl Command {
     }
 
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
-    fn first_pid(&self) -> Option<Pid> {
+    fn main_process_pid(&self) -> Option<Pid> {
         if self.process == Process::Starting { self.slot.get() } else { self.process.group() }
     }
 
@@ -335,7 +335,7 @@ impl ProcessTable {
     }
 
     /// Records a stop signal that the guard has received at some time after `earliest`.
-    pub(super) fn guard_signalled(&mut self, earliest: Moment) {
+    pub(super) fn record_guard_stop_signal(&mut self, earliest: Moment) {
         self.commands.values_mut().for_each(|it| it.orphan_signals.on_guard_signalled(earliest));
     }
 
@@ -532,7 +532,7 @@ impl ProcessTable {
     fn orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
         // Check this first, because the kernel fills a slot without taking the lock.
         let starting = self.has_command_with_unknown_pid();
-        let own = self.commands.values().filter_map(Command::first_pid);
+        let own = self.commands.values().filter_map(Command::main_process_pid);
         let own = own.map(Pid::as_raw_pid).collect_set();
         let mut orphans = Vec::new();
         for pid in children.iter().copied() {

@@ -147,12 +147,12 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
             let _is_open = files.0.created.1.recv().await;
         }
         let dir = files.dir();
-        tasks::spawn_blocking(move || dir.inspect(free_disk_space)).await;
+        tasks::spawn_blocking(move || dir.inspect(prune_if_disk_nearly_full)).await;
         tasks::sleep(TICK).await;
     }
 }
 
-fn free_disk_space(dir: &OutputDir) {
+fn prune_if_disk_nearly_full(dir: &OutputDir) {
     if dir.disk_shortfall_bytes(0).is_ok_and(|bytes| bytes > 0) {
         log::warn!("deleting files in {}: the disk is nearly full", dir.path().display());
         let _is_still_short = dir.make_room(0);

@@ -70,7 +70,7 @@ fn print(writer: &mut Writer<'_>, from: u64, to: u64) {
 }
 
 #[test]
-fn only_long_output_gets_a_private_file() {
+fn only_long_output_is_written_to_a_file_with_owner_only_access() {
     let rig = Rig::new();
     let mut writer = rig.writer(1);
     print(&mut writer, 0, 16 << 10);
@@ -129,7 +129,7 @@ proptest! {
 
     /// The repeated writes exceed the entries of one read, and the long ones a segment.
     #[test]
-    fn each_byte_keeps_its_stream(
+    fn interleaved_stdout_and_stderr_are_distinguished_when_read_back(
         writes in vec((any::<bool>(), prop_oneof![1..9_usize, 1..200_000_usize]), 1..12),
         repeats in prop_oneof![Just(0_usize), Just(5000)],
         skipped in 0..3000_usize,

@@ -146,7 +146,7 @@ impl GuardWatchdog {
     }
 
     /// Returns whether the guard has missed so many pings that it may have lost its lease.
-    pub(super) fn is_slow(&self) -> bool {
+    pub(super) fn may_have_lost_lease(&self) -> bool {
         matches!(
             self.state,
             State::Up { missed_pings, .. } if missed_pings > MISSED_PINGS_STOPPING_MAX

@@ -137,7 +137,7 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     protocol: WorkerProtocol,
-    /// See [`Supervisor::limit_overrun`].
+    /// See [`Supervisor::set_shutdown_overrun_limit`].
     overrun: Duration,
     /// The command to run for each payload. `None` if the jobs are commands.
     exec: Option<Vec<String>>,
@@ -330,7 +330,7 @@ impl Supervisor {
         let is_unable = self.stop.is_some()
             || self.guard.is_crash_looping()
             || self.spawn_backoff.is_paused()
-            || (self.guard.is_slow() && self.guard_has_live_leased_command(now));
+            || (self.guard.may_have_lost_lease() && self.guard_has_live_leased_command(now));
         self.probations.handle_timers(now, |fence| self.attempts.contains_key(&fence));
         let apart = self.probations.current.map(|probation| probation.fence);
         let is_paused = is_unable || apart.is_some();

@@ -50,7 +50,7 @@ impl Supervisor {
     /// Sets how long a shutdown may outlast its grace period. A command whose cleanup is longer
     /// gets `SIGTERM` early, because its job would be stranded if the process were killed. The
     /// default is zero for a node, and otherwise unlimited.
-    pub(crate) fn limit_overrun(&mut self, overrun: Duration) {
+    pub(crate) fn set_shutdown_overrun_limit(&mut self, overrun: Duration) {
         self.overrun = overrun;
     }
 
@@ -119,7 +119,7 @@ impl Supervisor {
         SavedReports::new(
             &protocol.registered_incarnations(),
             protocol.unreported_results(),
-            protocol.unreported_non_plain_reports(),
+            protocol.unacked_reports_with_extras(),
         )
     }
 }

@@ -172,7 +172,7 @@ fn command_that_the_worker_killed_never_counts_as_completed() {
     assert_eq!(
         (
             worker.protocol.unreported_results().len(),
-            worker.protocol.unreported_non_plain_reports().len()
+            worker.protocol.unacked_reports_with_extras().len()
         ),
         (0, 1)
     );
@@ -197,7 +197,7 @@ fn guard_learns_of_a_longer_lease_before_kill_all() {
 }
 
 #[test]
-fn adopted_command_is_stopped_only_by_a_withdrawal() {
+fn command_kept_across_reregistration_is_killed_only_if_withdrawn() {
     let mut worker = with_leases(JobSource::Replica, &[LEASE]);
     let now = Moment(5000);
     let (tag, _) = step_until_registration(&mut worker, now);

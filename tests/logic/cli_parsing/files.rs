@@ -205,7 +205,7 @@ fn jobs_of_one_file_get_ascending_ids() {
 }
 
 #[test]
-fn csv_typing_errors_are_reported() {
+fn malformed_csv_rows_are_reported() {
     let form = csv(&["rm", "/srv/{a}"]);
     assert_eq!(words(&form, "b, a\n1, 5\" disk\n"), [["rm", "/srv/5\" disk"]]);
     for (row, why) in [
@@ -361,7 +361,7 @@ fn invalid_first_line_stops_an_endless_stream() {
 }
 
 #[test]
-fn ids_are_parsed_from_printed_lines_and_matched_by_part() {
+fn ids_are_parsed_from_printed_lines_and_matched_by_prefix_or_suffix() {
     let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..200 {
         let [id, other] = [(); 2].map(|()| JobId(rng.u128(..).to_be_bytes()));

@@ -29,7 +29,7 @@ fn bootstrap(world: &mut World) {
 }
 
 #[test]
-fn campaign_waits_for_every_peer() {
+fn first_election_waits_until_every_peer_is_discovered() {
     let mut world = World::unconnected(3);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
     world.raft_mut(1).met(NodeId(2), false);

@@ -124,7 +124,7 @@ fn damaged_majority_waits_without_data_loss() {
 }
 
 #[test]
-fn isolated_healing_node_reports_hopeless_but_heals_on_reconnect() {
+fn isolated_node_reports_stalled_healing_and_heals_on_reconnect() {
     let mut world = three_nodes();
     damage(&mut world, 3);
     world.isolate(3);

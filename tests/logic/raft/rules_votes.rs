@@ -265,7 +265,7 @@ fn r48_follower_that_lost_acknowledged_entries_gets_no_appends() {
 
 /// Time during which the node itself was stalled does not count toward timeouts (etcd #15247).
 #[test]
-fn r53_stall_does_not_depose_the_leader() {
+fn r53_process_pause_does_not_trigger_an_election() {
     let mut world = World::tuned(3, 1, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);

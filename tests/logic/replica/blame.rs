@@ -119,7 +119,7 @@ fn released_job_is_not_blamed_for_a_worker_death() {
 
 /// After a full outage, hosts do not all restart within the same second.
 #[test]
-fn cluster_stall_does_not_expire_a_late_worker() {
+fn workers_get_extra_time_to_reconnect_after_a_cluster_restart() {
     let mut before = World::leader(1);
     start(&mut before, 5);
     submit(&mut before, &[1]);

@@ -34,7 +34,7 @@ fn submits_need_disk_space_on_a_majority_but_assignments_do_not() {
 }
 
 #[test]
-fn large_submit_waits_outside_the_log_and_is_then_rejected() {
+fn saturated_leader_delays_then_rejects_a_submit_without_logging_it() {
     let mut world = World::leader(3);
     world.disk_stalls = true;
     world.silent = vec![NodeId(2)];

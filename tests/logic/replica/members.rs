@@ -80,7 +80,7 @@ fn m14_status_distinguishes_pending_from_committed_changes() {
 
 /// The level waits for every member, so a lost node could otherwise never be removed.
 #[test]
-fn removing_a_dead_node_raises_the_level_without_it() {
+fn dead_node_does_not_block_the_feature_level_needed_to_remove_it() {
     let remove = MemberChange::Remove(NodeId(3));
     let mut older = leader(&[(2, Level::COMMANDS)]);
     older.silent = vec![NodeId(3)];

@@ -457,7 +457,7 @@ fn atomic_batch_gets_one_response() {
 }
 
 #[test]
-fn submits_over_the_memory_limit_are_rejected_with_one_log_entry() {
+fn submits_rejected_at_the_memory_limit_share_one_log_entry() {
     let room = 2 * raftq::queue::job::weight(&job(1));
     let mut world =
         World::with(1, Vec::new(), Limits { resident_bytes_max: room, ..Limits::default() });
@@ -559,7 +559,7 @@ fn watch_waits_and_resumes_after_a_change() {
 }
 
 #[test]
-fn expired_watch_position_returns_the_oldest_one() {
+fn expired_watch_position_is_rejected_and_the_error_names_the_oldest() {
     let mut world = World::leader(1);
     let before = Position { index: Index(0), n: 1 };
     let watch = Watch { after: Some(before), ..Watch::default() };
@@ -765,7 +765,7 @@ fn add_cron(world: &mut World, spec: &str, tz: &str) -> Reply {
 }
 
 #[test]
-fn leader_fires_each_slot_once_with_one_proposal_in_flight() {
+fn leader_fires_each_cron_slot_once_with_one_proposal_in_flight() {
     let mut world = World::leader(1);
     let refused = |reply| matches!(reply, Reply::Refused(no) if no.code == Code::InvalidArgument);
     assert!(refused(add_cron(&mut world, "@hourly", "Europe/Atlantis")), "no such zone");

@@ -62,7 +62,7 @@ fn waiting_heartbeat_is_rejected_when_the_leader_is_replaced() {
 }
 
 #[test]
-fn worker_with_a_job_is_confirmed_immediately_even_if_it_lists_none() {
+fn empty_heartbeat_is_answered_immediately_if_a_job_is_assigned() {
     let mut world = World::idle_for(85);
     world.turn(vec![world.ask(9, Request::SubmitJob(job(1)))]);
     assert_eq!(world.job(job(1).id).0, Status::Running);

@@ -294,7 +294,7 @@ fn healing_resumes_after_any_crash_and_loses_no_file() {
 }
 
 #[test]
-fn torn_renames_during_healing_never_look_healthy() {
+fn node_does_not_start_as_healthy_after_a_torn_rename_during_healing() {
     let (_, damage) = damages().remove(0);
     for call in 0..40 {
         for rng in 0..12 {

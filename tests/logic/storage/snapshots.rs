@@ -325,7 +325,7 @@ fn empty_snapshot_round_trips() {
 
 /// A node has a local and a received snapshot at the same index, and one is corrupt.
 #[test]
-fn intact_one_of_two_snapshots_at_an_index_is_sent() {
+fn intact_snapshot_is_sent_if_another_at_the_same_index_is_corrupt() {
     for damaged in 0..2 {
         let disk = Memory::default();
         let snapshots = Snapshots::open(&disk).unwrap();

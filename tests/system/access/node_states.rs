@@ -203,7 +203,7 @@ fn a_released_python_client_is_not_rejected_by_a_restarting_node() {
 }
 
 #[test]
-fn a_node_that_was_down_during_a_revocation_catches_up_first() {
+fn restarting_node_never_accepts_a_token_revoked_while_it_was_down() {
     let (mut cluster, table) = start("missed", 3);
     let missed = Caller::with("revoked", &add_token(&cluster, "missed", &["--role", "admin"]));
     let addr = cluster.addr(3).to_owned();

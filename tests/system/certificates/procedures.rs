@@ -21,7 +21,7 @@ fn expire(hosts: &mut Hosts, ca: &Ca) {
 }
 
 #[test]
-fn cluster_returns_after_all_node_certificates_expired() {
+fn cluster_recovers_after_all_node_certificates_expired() {
     let mut hosts = Hosts::on_loopback();
     hosts.bootstrap();
     let ca = Ca::load(&hosts.dir("queue-a").join("tls"));
@@ -40,7 +40,7 @@ fn cluster_returns_after_all_node_certificates_expired() {
 }
 
 #[test]
-fn cluster_returns_after_the_ca_expired_and_its_key_was_lost() {
+fn cluster_recovers_after_the_ca_expired_and_its_key_was_lost() {
     let mut hosts = Hosts::on_loopback();
     hosts.bootstrap();
     let ca = Ca::new("expired", (-9 * DAY, -DAY), None);

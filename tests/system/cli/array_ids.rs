@@ -228,7 +228,7 @@ fn rejected_retry_changes_nothing() {
 }
 
 #[test]
-fn workflow_cancel_and_retry_name_their_jobs() {
+fn workflow_cancel_and_retry_print_the_affected_jobs() {
     let cluster = Cluster::start("workflow names", 1, &[]);
     let shared = submit(&cluster, &[], "true");
     cluster.ok(&["wait", &shared]);

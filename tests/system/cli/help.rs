@@ -170,7 +170,7 @@ fn memory_and_gpu_flags_point_to_the_resource_flag_of_their_command() {
 }
 
 #[test]
-fn timeout_flag_among_job_options_gets_a_note() {
+fn misplaced_timeout_flag_suggests_job_timeout() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let raftq = |line: &str| node.raftq(&line.split(' ').collect::<Vec<_>>());
     let is_noted = |line: &str| {

@@ -107,7 +107,7 @@ fn batch_ids_go_to_stderr_if_stdout_fails() {
 }
 
 #[test]
-fn broken_pipe_is_ignored_only_for_repeatable_output() {
+fn broken_pipe_is_ignored_by_get_and_list_but_fails_wait_and_cancel() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     let get = run_to(&mut node.command(&["get", &id]), closed_pipe());

@@ -296,7 +296,7 @@ fn invalid_environment_variable_is_named_in_the_error() {
 }
 
 #[test]
-fn unreachable_batch_reports_nothing_accepted() {
+fn batch_submit_to_an_unreachable_cluster_stops_at_the_first_line() {
     let batch = b"{\"command\":[\"true\"]}\n\n{\"command\":[\"true\"]}\n";
     let addrs = free_addr();
     let output =
@@ -342,7 +342,7 @@ impl Drop for Ready {
 }
 
 #[test]
-fn cluster_ready_asks_each_node_itself() {
+fn cluster_ready_queries_each_node_directly() {
     let well = Ready::new("HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nready\n");
     let ill = Ready::new("HTTP/1.1 503 Service Unavailable\r\n\r\nno leader for 812 ms\n");
     let output = raftq(&["--addrs", &well.addr, "cluster", "ready"]);

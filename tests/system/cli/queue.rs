@@ -201,7 +201,7 @@ fn drain_timeout_exits_with_6_and_a_hint() {
 }
 
 #[test]
-fn cancelled_drain_fails() {
+fn waiting_for_a_drain_fails_if_the_queue_is_resumed() {
     let node = FakeNode::new(|request| match request {
         Request::ChangeQueue { .. } => {
             Some(Reply::QueueChanged(QueueChanged { pending: 1, running: 0 }))

@@ -103,7 +103,7 @@ fn why_of_an_unknown_job_exits_with_3() {
 }
 
 #[test]
-fn reads_send_consistency_and_report_their_source() {
+fn reads_send_the_consistency_level_and_report_the_log_index() {
     let node = FakeNode::new(|request| {
         let reply = match request.plain() {
             Request::GetJob { id } => Reply::Job(Box::new(job(*id, Status::Running))),
@@ -188,7 +188,7 @@ fn historical_read_tries_nodes_until_one_has_the_history() {
 }
 
 #[test]
-fn historical_why_measures_durations_from_that_entry() {
+fn why_at_an_index_computes_durations_as_of_that_log_entry() {
     let paused = Explanation {
         now_ms: Millis(100_000),
         reasons: vec![Reason::Paused { since_ms: Millis(90_000) }],

@@ -185,7 +185,7 @@ fn leader_named_in_the_handshake_is_used_directly() {
 }
 
 #[test]
-fn hint_of_an_older_term_is_not_followed() {
+fn leader_hint_from_an_older_term_is_ignored() {
     let (old, new, middle) = (Node::bind(), Node::bind(), Node::bind());
     let (old_addr, new_addr, seed) = (old.addr.clone(), new.addr.clone(), middle.addr.clone());
     let at_old = old.serve(|_, _, request| panic!("the old leader is asked: {request:?}"));
@@ -350,7 +350,7 @@ fn read_timeout_is_a_definite_failure() {
 }
 
 #[test]
-fn requests_above_the_in_flight_limit_wait_and_fail_definitely() {
+fn requests_above_the_in_flight_limit_time_out_without_being_sent() {
     let mut node = Node::bind();
     node.welcome.in_flight_max = 2;
     let addr = node.addr.clone();

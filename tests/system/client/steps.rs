@@ -459,7 +459,7 @@ async fn retry_after_that_counts_as_a_retry_stops_at_the_retry_limit() {
 }
 
 #[tokio::test]
-async fn counted_retry_after_and_errors_share_one_retry_budget() {
+async fn retry_after_that_counts_as_a_retry_shares_the_limit_with_errors() {
     let ((_cluster, client), events) = (start("rust-mixed-delays"), Events::default());
     let _running = Running::start(worker(&client, &events, |job, _, events| async move {
         events.add(&format!("{}:{}", job.attempt(), job.retries_left()));

@@ -318,7 +318,7 @@ fn worker_loses_no_report_in_a_leader_change() {
 }
 
 #[test]
-fn lease_expiry_stops_handlers_and_reregisters() {
+fn worker_stops_handlers_and_reregisters_when_its_lease_expires() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();

@@ -132,7 +132,7 @@ fn live_and_stored_output_is_readable_from_every_node() {
 }
 
 #[test]
-fn logs_follow_spans_retries_and_exits_with_the_job() {
+fn following_logs_continues_across_retries_until_the_job_ends() {
     let cluster = Cluster::start("logs retry", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("echo attempt $RAFTQ_ATTEMPT; {}; exit 7", gate.shell());
@@ -248,7 +248,7 @@ fn logs_follow_reports_the_length_of_a_gap_and_fails() {
 }
 
 #[test]
-fn library_worker_log_is_live_and_its_result_follows() {
+fn following_logs_streams_a_library_workers_log_then_its_result() {
     let cluster = Cluster::start("logs own", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let job = ["submit", "--queue", "own", "--payload", "x", "--keep-output", "1KiB"];

@@ -295,17 +295,17 @@ fn repair_and_continue(fixture: &mut Fixture) {
 }
 
 #[test]
-fn single_node_repairs_each_lost_file() {
+fn single_node_restores_lost_files_while_running() {
     check_running(1, repair_and_continue);
 }
 
 #[test]
-fn member_repairs_each_lost_file() {
+fn cluster_member_restores_lost_files_while_running() {
     check_running(3, repair_and_continue);
 }
 
 #[test]
-fn stopping_node_repairs_each_lost_file() {
+fn node_restores_lost_files_during_shutdown() {
     check_running(1, |fixture| assert_eq!(fixture.cluster.stop(1), Some(0)));
 }
 
@@ -506,7 +506,7 @@ fn zeroed_tail_after_a_clean_stop_is_healed() {
 }
 
 #[test]
-fn log_may_grow_and_be_released_after_a_clean_stop() {
+fn log_growth_and_compaction_after_a_clean_stop_do_not_block_restart() {
     let mut fixture = Fixture::new(1, &SHORT_LOG);
     assert_eq!(fixture.cluster.stop(1), Some(0));
     fixture.start_all();

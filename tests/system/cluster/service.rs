@@ -145,7 +145,7 @@ fn config_file_parses_the_same_in_any_encoding() {
 }
 
 #[test]
-fn node_and_worker_run_from_files() {
+fn node_and_worker_start_from_config_files() {
     let cluster = stopped(1);
     let addr = cluster.addr(1);
     let node = Folder::with(NODE.replace("127.0.0.1:1", addr) + "slots = 0\ncommand-env = 'A=b c'");
@@ -330,7 +330,7 @@ fn counters_start_at_zero_and_count_each_event_on_one_node() {
 }
 
 #[test]
-fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
+fn restarted_node_waits_for_missing_directories_and_honours_sigterm() {
     let cluster = stopped(1);
     let dir = cluster.dir().join("mount");
     let mut node = Logged::start(cluster.node_command(1).arg("--tls").arg(&dir), cluster.dir());

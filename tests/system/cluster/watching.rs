@@ -91,7 +91,7 @@ fn watch_resumes_on_another_node_without_gaps_or_duplicates() {
 }
 
 #[test]
-fn expired_position_error_names_the_oldest_one() {
+fn watch_from_an_expired_position_fails_and_suggests_from_oldest() {
     let mut cluster = Cluster::start("watch gone", 3, &["--history", "64KiB", "--slots", "0"]);
     let line = serde_json::json!({"queue": "kept", "payload": "x"});
     let batch = format!("{line}\n").repeat(1000);

@@ -118,7 +118,7 @@ fn inputs_skips_an_array_among_prerequisites_and_prints_a_hint() {
 }
 
 #[test]
-fn failed_or_purged_element_is_never_a_complete_result() {
+fn inputs_needs_the_partial_flag_if_an_element_failed_or_was_purged() {
     let cluster = Cluster::start("array incomplete", 1, &[]);
     let array = submit(&cluster, &["--array", "1-3"], "[ {index} != 2 ] && echo {index}");
     let merge = submit(&cluster, &["--after", &array, "--after-failed", "run"], "true");

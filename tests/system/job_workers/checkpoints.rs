@@ -53,7 +53,7 @@ fn retry_keeps_checkpoints_and_restart_discards_them() {
 }
 
 #[test]
-fn a_command_of_an_external_worker_saves_with_its_job_token() {
+fn command_on_an_external_worker_saves_checkpoints_with_its_job_token() {
     let cluster = cluster("steps external", 1);
     let (args, token) = (["worker", "--commands"], worker_token(&cluster, "w"));
     let _worker = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &token)]);
@@ -211,7 +211,7 @@ fn background_step_gets_kill_after_when_its_script_fails() {
 }
 
 #[test]
-fn a_save_outlasts_a_loss_of_quorum() {
+fn checkpoint_save_waits_for_quorum_to_return() {
     let mut cluster = Cluster::start("steps outage", 3, &[]);
     let (gate, notice) = (Gate::new(&cluster, "gate"), cluster.dir().join("notice"));
     let text = format!("{}; raftq step late -- echo once 2>'{}'", gate.shell(), notice.display());

@@ -44,7 +44,7 @@ fn assert_every_node_serves(cluster: &Cluster, id: &str, expected: &[u8]) {
 }
 
 #[test]
-fn every_node_serves_the_output_of_a_node() {
+fn every_node_serves_the_output_of_a_built_in_worker() {
     let cluster = Cluster::start("full output", 3, &[]);
     let id = finished(&cluster, &[], "seq 200000");
     assert_every_node_serves(&cluster, &id, &numbers(200_000));

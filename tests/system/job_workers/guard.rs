@@ -368,7 +368,7 @@ fn guard_acknowledges_leases() {
 }
 
 #[test]
-fn duplicate_start_order_runs_once() {
+fn duplicate_start_request_runs_the_command_once() {
     let mut guard = Guard::new("twice");
     guard.lease(LONG);
     let script = "echo $$ >> log; while [ ! -e go ]; do sleep 0.01; done";
@@ -426,7 +426,7 @@ fn commands_die_with_their_node() {
 }
 
 #[test]
-fn frozen_node_loses_its_commands_and_its_stale_orders() {
+fn guard_kills_commands_of_a_frozen_node_and_rejects_its_late_starts() {
     let mut guard = Guard::with_node("frozen");
     guard.lease(Duration::from_secs(3));
     guard.shell(1, "echo $$ > pid; exec sleep 600");
@@ -545,7 +545,7 @@ fn read_pid(path: &Path) -> Pid {
 }
 
 #[test]
-fn order_too_large_for_a_frame_is_not_written() {
+fn request_too_large_for_a_frame_is_not_written() {
     let argv = vec!["x".repeat(3 << 20)];
     let start = plain(1, argv);
     let error = write_frame(&mut io::sink(), &Order::Start(start)).unwrap_err();

@@ -119,7 +119,7 @@ fn failure_reason_also_mentions_leftover_processes() {
 }
 
 #[test]
-fn kill_order_and_timeout_stop_leftover_processes_early() {
+fn kill_request_and_timeout_stop_leftover_processes_early() {
     let mut guard = Guard::new("sooner");
     guard.lease(LONG);
     let script = "sleep 600 & setsid sleep 600 & echo done";
@@ -273,7 +273,7 @@ fn descriptor_shortage_does_not_fail_the_command() {
 }
 
 #[test]
-fn busy_executable_is_transient_and_a_wrong_format_fails() {
+fn text_file_busy_is_transient_but_exec_format_error_fails_the_job() {
     let mut guard = Guard::new("exec");
     guard.lease(LONG);
     let make = |name: &str, text: &str| {
@@ -310,7 +310,7 @@ fn oom_killer_prefers_commands_to_the_guard() {
 }
 
 #[test]
-fn descendants_in_other_groups_get_one_sigterm_and_their_grace() {
+fn children_in_other_process_groups_get_one_sigterm_and_a_grace_period() {
     let mut guard = Guard::new("other groups");
     guard.lease(LONG);
     let saver = "trap \"echo saved >> $0\" TERM; : > $0.up; until [ -e go ]; do sleep 0.01; done";

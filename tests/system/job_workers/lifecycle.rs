@@ -56,7 +56,7 @@ fn worker_without_a_leader_is_ready_and_feeds_the_watchdog() {
 }
 
 #[test]
-fn sighup_is_harmless_and_a_stop_is_extended_until_the_cleanup_has_ended() {
+fn worker_ignores_sighup_and_extends_systemd_timeout_during_cleanup() {
     for kind in KINDS {
         let (cluster, manager) = (cluster("lifecycle stop", 1), Manager::new());
         let mut command = worker(&cluster, &[&["--grace", "100ms"], kind].concat());
@@ -138,7 +138,7 @@ fn log_lines_have_priorities_only_if_stderr_is_the_journal() {
 }
 
 #[test]
-fn second_command_worker_replaces_only_a_dead_one() {
+fn duplicate_command_worker_is_rejected_while_the_first_is_alive() {
     let cluster = cluster("lifecycle name", 1);
     let start = |dir: &str| {
         let data = cluster.dir().join(dir).display().to_string();

@@ -179,17 +179,17 @@ fn assert_output_crosses_a_slow_link_once(options: &[&str], count: u32) {
 }
 
 #[test]
-fn full_output_crosses_a_slow_link_once() {
+fn full_output_is_not_resent_over_a_slow_link() {
     assert_output_crosses_a_slow_link_once(&[], 55_000);
 }
 
 #[test]
-fn stored_output_crosses_a_slow_link_once() {
+fn stored_output_is_not_resent_over_a_slow_link() {
     assert_output_crosses_a_slow_link_once(&["--keep-output", "1MiB"], 130_000);
 }
 
 #[test]
-fn concurrent_submits_cross_a_slow_link_once() {
+fn concurrent_submits_are_not_resent_over_a_slow_link() {
     const PAYLOAD_BYTES: usize = 300_000;
     let mut cluster = cluster("slow submits", 1);
     let link = Link::to(cluster.addr(1), Duration::ZERO, MEGABIT);

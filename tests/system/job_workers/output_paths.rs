@@ -147,7 +147,7 @@ fn bad_path_fails_the_job_before_it_starts() {
 }
 
 #[test]
-fn output_paths_require_a_command_job_and_the_commands_right() {
+fn output_paths_require_a_command_job_and_permission_to_run_commands() {
     let cluster = Cluster::start("paths token", 1, &[]);
     let caller = Caller::with("web", &add_token(&cluster, "web", &[]));
     let path = cluster.dir().join("out");

@@ -87,7 +87,7 @@ fn cancelled_command_keeps_its_device_until_it_exits() {
 }
 
 #[test]
-fn unmet_need_gets_a_warning_and_waits_for_a_larger_worker() {
+fn job_too_large_for_every_worker_warns_and_waits_for_a_larger_one() {
     let cluster = host("resources warning");
     let warning = |flags: &[&str]| {
         let output =
@@ -116,7 +116,7 @@ fn unmet_need_gets_a_warning_and_waits_for_a_larger_worker() {
 }
 
 #[test]
-fn invalid_sizes_are_rejected() {
+fn invalid_slot_and_resource_requests_are_rejected() {
     let cluster = host("resources invalid");
     for (flag, value, expected) in [
         ("--slots", "0", "slots"),
@@ -131,7 +131,7 @@ fn invalid_sizes_are_rejected() {
 }
 
 #[test]
-fn batch_lines_and_crons_have_sizes() {
+fn batch_lines_and_crons_can_request_slots_and_resources() {
     let cluster = host("resources batch");
     let line = json!({"command": ["sh", "-c", PRINT_GRANT], "slots": 3, "need": {"gpu": 2}});
     let output = cluster.raftq_in(&["submit", "--batch", "-"], line.to_string().as_bytes());

@@ -306,7 +306,7 @@ fn worker_gpu_choice_overrides_only_inherited_variables() {
 }
 
 #[test]
-fn interrupted_array_resumes_from_another_login() {
+fn interrupted_array_submit_resumes_despite_changed_session_variables() {
     let cluster = Cluster::start("run array resume", 1, &[]);
     fs::write(home(&cluster).join("queues"), "early\n".repeat(299) + "late\n").unwrap();
     let submit = |variables: &str, rest: &str| {
@@ -397,7 +397,7 @@ fn run_failures_have_specific_exit_codes_and_reasons() {
 }
 
 #[test]
-fn likely_secrets_are_left_out_and_named() {
+fn env_variables_that_look_secret_are_omitted_with_a_warning() {
     let cluster = Cluster::start("run secrets", 1, &[]);
     let variables = "export MY_TOKEN=hunter2 DB=pg://me:hunter2@db API_KEY=given PLAIN={a}";
     let script = "echo ${MY_TOKEN-no} ${DB-no} $API_KEY $PLAIN ${PWD##*/}";

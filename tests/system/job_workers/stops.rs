@@ -222,7 +222,7 @@ fn guard_death_releases_queued_jobs_without_using_an_attempt() {
 }
 
 #[test]
-fn guard_killed_by_a_job_on_probation_uses_no_attempt_of_other_jobs() {
+fn guard_killed_by_a_repeatedly_crashing_job_costs_others_no_attempt() {
     let world = World::new("culprit", 2, GRACE);
     world.begin(1, "echo $$ > pid; exec sleep 600");
     world.pid_in("pid");

@@ -79,7 +79,7 @@ fn each_attempt_can_be_read_and_followed() {
 }
 
 #[test]
-fn noisy_job_does_not_evict_another() {
+fn large_output_does_not_evict_the_output_of_another_job() {
     let cluster = Cluster::start("whole output noisy", 1, &["--output-keep", "2MiB"]);
     let quiet = submit(&cluster, &[], "seq 10000");
     cluster.ok(&["wait", &quiet]);

@@ -155,7 +155,7 @@ fn each_role_is_allowed_only_its_permitted_requests() {
 
 /// Submitting commands is a separate right, and a scoped token is valid only for its queues.
 #[test]
-fn scoped_payload_token_allows_nothing_else() {
+fn scoped_token_is_denied_other_queues_and_command_jobs() {
     let mut ring = TokenSet::new();
     let queues: Vec<QueuePattern> = vec!["mail.*".parse().unwrap()];
     let bound = ring.add(Role::Submitter, |new| new.queues.clone_from(&queues));

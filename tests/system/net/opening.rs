@@ -174,7 +174,7 @@ fn rejected_caller_gets_a_reason_and_hint() {
 }
 
 #[test]
-fn full_node_rejects_clients_but_accepts_peers() {
+fn node_at_its_connection_limit_rejects_clients_but_accepts_peers() {
     let node = Plan { connections_max: 3, ..Plan::of_two() }.start();
     let mut clients: Vec<Client> = (0..3).map(|_| Client::connect(node.addr)).collect();
     let reject = Client::greeting(node.addr, &Hello::client("one more")).rejected();
@@ -188,7 +188,7 @@ fn full_node_rejects_clients_but_accepts_peers() {
 
 /// Otherwise the node's jobs could not finish, and monitoring would report the node as down.
 #[test]
-fn full_node_reserves_connections_for_workers_and_operators() {
+fn connection_limit_reserves_room_for_workers_and_operators() {
     let patience = Patience { first_byte: LONG, text_pause: LONG, ..Patience::default() };
     let node = Plan { connections_max: 1, patience, ..Plan::of_two() }.start();
     let mut client = Client::connect(node.addr);

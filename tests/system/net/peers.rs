@@ -68,7 +68,7 @@ fn lost(node: &Node, peer: u64) {
 }
 
 #[test]
-fn message_arrives_with_its_sender_and_the_senders_directory() {
+fn message_arrives_with_the_senders_node_id_and_directory_id() {
     let (one, two) = two_plans();
     let (one, two) = (one.start(), two.start());
     linked(&one, 2);

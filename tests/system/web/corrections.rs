@@ -124,7 +124,7 @@ fn a_pending_job_is_updated_through_each_interface() {
 }
 
 #[test]
-fn repeated_submit_does_not_warn_about_resource_needs_since_updated() {
+fn repeated_submit_does_not_warn_about_outdated_resource_needs() {
     let cluster = Cluster::start("repeated submit", 1, &[]);
     let (addr, id) = (cluster.addr(1), raftq::new_id().to_string());
     let job = json!({"id": id, "command": ["true"], "need": {"gpu": 1}});

@@ -164,7 +164,7 @@ fn commands_that_a_page_shows_succeed() {
 }
 
 #[test]
-fn buttons_work_without_the_script() {
+fn buttons_work_without_javascript() {
     let cluster = Cluster::start("web forms", 1, &[]);
     let addr = cluster.addr(1);
     let act = |body: &str| {

@@ -82,7 +82,7 @@ fn draining_worker_is_assigned_no_job_until_it_stops_draining() {
 }
 
 #[test]
-fn reregistration_costs_no_attempt_only_if_gave_up_is_the_latest_one() {
+fn reregistration_costs_no_attempt_only_if_it_names_the_last_incarnation() {
     let cluster = Cluster::start("web gave up", 1, &["--slots", "0"]);
     until_lease_holds("w", |name| {
         let job = json!({"queue": name, "payload": "x", "retries": 1, "backoff": "0s"});

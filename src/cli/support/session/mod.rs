@@ -319,7 +319,8 @@ impl Session {
         &self,
         jobs: &[Outline],
     ) -> Result<BTreeMap<JobId, String>, Failure> {
-        let found = crate::tasks::block_on(self.async_client().blocked_retries(jobs));
+        let found =
+            crate::tasks::block_on(self.async_client().retries_that_would_block_groups(jobs));
         self.told(found, Effect::Reads)
     }
 

@@ -27,14 +27,14 @@ const UNKNOWN_RETRY_TIMEOUT: Duration =
 /// The timeout of an advisory request. It outlasts an election.
 const ADVISORY_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn is_undecided_error(error: &Error) -> bool {
+fn is_retryable_or_indefinite(error: &Error) -> bool {
     error.is_retryable() || !error.is_definite()
 }
 
 /// A full queue or a wrong certificate is no outage. The worker would keep renewing the lease, so
 /// nothing would bound the wait.
 fn is_outage(error: &Error) -> bool {
-    is_undecided_error(error)
+    is_retryable_or_indefinite(error)
         && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
         && error.story().is_none_or(|story| !TLS_FAILURE.is_in(&story.last))
 }
@@ -64,7 +64,7 @@ impl Session {
         &self,
         request: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
-        retry_while(|error| self.timeout.is_none() && is_undecided_error(error), request)
+        retry_while(|error| self.timeout.is_none() && is_retryable_or_indefinite(error), request)
     }
 
     /// Makes the requests about other jobs wait out outages, if this process runs inside `job`.
@@ -109,7 +109,7 @@ impl Session {
     pub(in crate::cli) fn send_best_effort(&self, request: Request) -> Result<(), Error> {
         let options = CallOptions::timeout(self.timeout.unwrap_or(ADVISORY_TIMEOUT));
         match self.client.call(request, options) {
-            Err(error) if is_undecided_error(&error) => {
+            Err(error) if is_retryable_or_indefinite(&error) => {
                 narrate(&format!("raftq: continuing without the cluster: {error}"));
                 Ok(())
             }

@@ -177,7 +177,7 @@ fn replaced_worker_stops_leased_attempts_too() {
 }
 
 #[test]
-fn rejected_token_keeps_a_leased_result_until_the_lease_ends() {
+fn result_is_kept_until_lease_expiry_if_the_token_is_rejected() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(8)]);
     protocol.on_finished(Fence(8), success(), at(1));
     let stopped_at = (3..60).find(|second| {
@@ -201,7 +201,7 @@ fn rejected_token_keeps_a_leased_result_until_the_lease_ends() {
 fn cancelled_handler_reports_its_log_when_it_stops() {
     let mut protocol = worker_running(RunnerKind::Handlers, vec![assignment(7)]);
     respond_to_heartbeat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Cancelled))]));
-    protocol.on_log(Fence(7), success());
+    protocol.record_abandoned_handler_log(Fence(7), success());
     assert_eq!(reports(&protocol.step(at(1900))), [], "a report would confirm the stop");
     protocol.on_stopped(Fence(7));
     let orders = protocol.step(at(1901));
@@ -236,7 +236,7 @@ fn stopping_worker_reports_interruptions_after_its_drain_is_acknowledged() {
     protocol.on_stopped(Fence(7));
     assert_eq!(protocol.step(at(11)), []);
     assert_eq!(
-        (protocol.unreported_results().len(), protocol.unreported_non_plain_reports().len()),
+        (protocol.unreported_results().len(), protocol.unacked_reports_with_extras().len()),
         (0, 1)
     );
     protocol.on_response(tag, Ok(ack()), at(12));

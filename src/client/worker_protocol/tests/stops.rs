@@ -23,7 +23,7 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
 
 /// The worker may be registered and receive jobs that would never run, so it checks and leaves.
 #[test]
-fn stopping_worker_resolves_an_unknown_registration_and_deregisters() {
+fn stopping_worker_retries_an_unconfirmed_registration_then_deregisters() {
     let mut protocol = protocol(1);
     let (ask, first) = find_call(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));

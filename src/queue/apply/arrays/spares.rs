@@ -79,6 +79,6 @@ impl Machine {
         // purged when its array completed, so that the eviction frees all of its space.
         let array = self.jobs.get(&id).and_then(|job| self.completed_array_of(job));
         let since = array.and_then(|it| it.ending.as_ref()).map_or(self.now, |it| it.finished_ms);
-        self.purge_with_tombstone_from(id, since.min(self.now));
+        self.purge_with_tombstone_start(id, since.min(self.now));
     }
 }

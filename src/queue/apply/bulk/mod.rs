@@ -78,7 +78,7 @@ impl Machine {
                 operation.add(Record::Rejected((item, Rejection::NotFound)));
                 continue;
             };
-            if self.is_denied_command(id) {
+            if self.is_command_denied_to_caller(id) {
                 operation.add(Record::Rejected((item, Rejection::Denied(id))));
                 continue;
             }
@@ -150,7 +150,7 @@ impl Machine {
     /// Removes the jobs that this entry changes from an operation, and returns them with their
     /// positions in the client's list.
     fn take_next_chunk(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
-        let is_retry = operation.header.action.is_ordered_retry();
+        let is_retry = operation.header.action.is_retry_after_prerequisites();
         let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
         // One job is never too much, so the step is not empty.
         while is_retry
@@ -166,7 +166,7 @@ impl Machine {
                 operation.add(Record::Rejected((position.item, Rejection::NotFound)));
                 continue;
             };
-            if is_retry && !position.is_deferred && self.is_retried_last(job) {
+            if is_retry && !position.is_deferred && self.must_retry_after_others(job) {
                 operation.add(Record::Remaining((Position { is_deferred: true, ..position }, id)));
             } else {
                 step.push((position.item, id));

@@ -2,7 +2,7 @@
 
 pub(super) mod stale_inputs;
 
-use crate::jobs::checkpoints::limits::{duplicate_name_error, totals_error};
+use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
 use crate::queue::checkpoints::{Checkpoints, Record};
@@ -71,7 +71,8 @@ impl Machine {
         let (count, bytes) =
             job.checkpoint_records().map_or((0, 0), Checkpoints::count_and_value_bytes);
         let bytes = bytes + write.value.len() - former.map_or(0, |it| it.saved.value.len());
-        if let Some(fault) = totals_error(&write.name, count + usize::from(former.is_none()), bytes)
+        if let Some(fault) =
+            job_totals_limit_error(&write.name, count + usize::from(former.is_none()), bytes)
         {
             return Err(CheckpointOutcome::Invalid(fault));
         }

@@ -76,7 +76,7 @@ impl Machine {
     }
 
     /// Returns whether retrying members together with this callback can make its checkpoints stale.
-    pub(in crate::queue) fn retry_may_outdate_checkpoints(&self, callback: &Job) -> bool {
+    pub(in crate::queue) fn retry_may_invalidate_checkpoints(&self, callback: &Job) -> bool {
         self.level >= Level::PLACEMENT
             && callback.has_checkpoints()
             && callback.members().is_some_and(|members| members.ended_badly() > 0)

@@ -24,7 +24,7 @@ fn sample() -> Machine {
     let mut rig = Rig::with_limits(limits);
     rig.submit_commands(1..=9);
     rig.submit(payload(10, "mail", b"\0\xff"));
-    rig.register_commands("a", 4);
+    rig.register_command_worker("a", 4);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("mail"), queue("post")])));
     rig.register(registration("gone", 1, 1, Serves::Commands));
     rig.register(registration("gone", 2, 1, Serves::Commands));
@@ -292,7 +292,7 @@ fn fence_bytes(machine: &Machine, number: u64) -> Vec<u8> {
 fn restore_rejects_duplicate_fences() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     rig.assign(vec![pair(1, "w", 1), pair(2, "w", 1)]);
     let mut records = records(&rig.machine);
     let (one, two) = (fence_bytes(&rig.machine, 1), fence_bytes(&rig.machine, 2));
@@ -304,7 +304,7 @@ fn restore_rejects_duplicate_fences() {
 fn restore_rejects_an_assignment_without_a_free_slot() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
-    rig.register_commands("w", 7);
+    rig.register_command_worker("w", 7);
     rig.assign(vec![pair(1, "w", 1)]);
     let whole = records(&rig.machine);
     // The chosen worker used 0 of 7 slots and was the only one with a free slot.

@@ -36,7 +36,7 @@ fn interruption_state(rig: &Rig, job: JobId) -> Option<(u32, u64, Option<u32>)> 
 #[test]
 fn interruptions_are_counted_only_after_the_level_rises() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     rig.submit(command(1));
     interrupt(&mut rig, 1, 30_000);
     assert_eq!(interruption_state(&rig, id(1)), None);
@@ -54,7 +54,7 @@ fn interruptions_are_counted_only_after_the_level_rises() {
 #[test]
 fn exceeding_the_interruption_limit_fails_the_job_until_retried() {
     let mut rig = Rig::at_level(Level::INTERRUPTIONS);
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     assert_eq!(rig.submit(job_with_interruption_limit(1, Some(1))), SubmitOutcome::Created);
     assert_eq!(rig.submit(job_with_interruption_limit(2, Some(0))), SubmitOutcome::Created);
     interrupt(&mut rig, 1, 5_000);
@@ -78,7 +78,7 @@ fn exceeding_the_interruption_limit_fails_the_job_until_retried() {
 #[test]
 fn worker_deregistration_fails_jobs_that_allow_no_interruption() {
     let mut rig = Rig::at_level(Level::INTERRUPTIONS);
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     for number in [1, 2] {
         rig.submit(job_with_interruption_limit(number, Some(0)));
     }
@@ -103,7 +103,7 @@ fn level_never_decreases() {
 #[test]
 fn image_version_follows_the_level() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     rig.submit(command(1));
     interrupt(&mut rig, 1, 2_000);
     // The version is the first number of the header: [0, [version, ...]].
@@ -173,7 +173,7 @@ fn clean_environment_depends_on_the_bootstrap_level() {
     {
         let mut rig = Rig::new();
         (founded.0..=Level::NEWEST.0).for_each(|level| rig.raise_level(Level(level)));
-        rig.register_commands("w", 4);
+        rig.register_command_worker("w", 4);
         rig.submit(command(1));
         rig.assign_one(1, "w", 1);
         let restored = restore(rig.machine.records()).unwrap();
@@ -185,7 +185,7 @@ fn clean_environment_depends_on_the_bootstrap_level() {
 #[test]
 fn setup_and_layout_survive_the_log_and_an_image() {
     let mut rig = Rig::at_level(Level::COMMANDS);
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     let setup = Setup {
         chdir: Some("/srv".into()),
         env: [("A".into(), "a".into())].into(),

@@ -484,7 +484,7 @@ fn search_for_a_cycle_is_bounded() {
 #[test]
 fn reused_callback_id_ignores_earlier_members() {
     let mut rig = Rig::with_limits(Limits { id_kept_ms: 10, ..Default::default() });
-    rig.register_commands("w", 8);
+    rig.register_command_worker("w", 8);
     rig.submit_all([callback(1), member(2, 1)]);
     cancel(&mut rig, 1);
     rig.apply(Command::PurgeJob(vec![id(1)]));
@@ -532,7 +532,7 @@ fn dependency_memory_is_counted_and_released() {
 #[test]
 fn purged_prerequisite_keeps_its_outcome_from_level_6() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     rig.submit_commands(1..=4);
     for number in 1..=3 {
         let fence = rig.assign_one(number, "w", 1);

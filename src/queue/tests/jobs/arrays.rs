@@ -53,7 +53,7 @@ fn each_option_of_an_array_requires_level_9() {
 }
 
 #[test]
-fn array_parent_has_no_missing_worker_reason_or_task_name() {
+fn array_parent_needs_no_worker_and_has_no_task_name() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT);
     let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
     let meta = [("task", "sweep")].into_iter().collect();
@@ -251,7 +251,7 @@ fn dependents_wait_until_a_cancelled_array_has_stopped() {
 
 proptest! {
     #[test]
-    fn status_follows_the_elements(steps in prop::collection::vec((0..6_u8, 0..2_u64), 0..16)) {
+    fn array_status_is_derived_from_its_elements(steps in prop::collection::vec((0..6_u8, 0..2_u64), 0..16)) {
         let rig = &mut rig_with_array(2, 2);
         for (step, position) in steps {
             let ids = vec![element(position).id];

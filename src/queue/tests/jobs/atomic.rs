@@ -126,7 +126,7 @@ fn partly_submitted_batch_creates_the_remaining_jobs() {
 proptest! {
     /// Success is equivalent to one entry of single submits, and rejection to no entry.
     #[test]
-    fn atomic_batch_equals_single_submits_or_nothing(
+    fn atomic_batch_acts_like_single_submits_or_has_no_effect(
         ops in properties::ops(),
         batch in prop::collection::vec((0u64..24, 0u8..108), 0..6),
     ) {

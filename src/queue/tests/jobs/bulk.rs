@@ -69,7 +69,7 @@ fn drain_due_work(rig: &mut Rig) {
 }
 
 #[test]
-fn stepwise_operation_equals_a_single_entry() {
+fn bulk_operation_over_several_entries_matches_a_single_command() {
     crate::seeded_bugs::plant_for_test();
     for seed in 0..sample_or_full(1, 3) {
         let mut rng = seed << 32;
@@ -121,7 +121,7 @@ fn stepwise_operation_equals_a_single_entry() {
 fn bulk_operation_blocks_job_starts_only_in_its_queue() {
     let (mut rig, ids) = with_jobs(1000, |_| Options::default());
     rig.apply(Command::SubmitJob(vec![job(1000, "other", Options::default())]));
-    rig.register_commands("w", 8);
+    rig.register_command_worker("w", 8);
     start(&mut rig, 0, Action::Cancel, &ids[1..]);
     assert_eq!(rig.scheduled_jobs(), [id(1000)]);
     let reasons = rig.machine.explain(id(0)).unwrap().reasons;

@@ -45,7 +45,7 @@ fn submit_preserves_command_arguments() {
 fn identical_resubmit_is_idempotent() {
     let mut rig = Rig::new();
     rig.submit(command(1));
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.assign_one(1, "w", 1);
     let before = rig.machine.view(id(1));
     assert_eq!(rig.submit(command(1)), SubmitOutcome::Known);
@@ -85,7 +85,7 @@ fn invalid_body_is_rejected_with_a_reason() {
 }
 
 #[test]
-fn full_machine_rejects_new_jobs_but_accepts_resubmits() {
+fn submit_at_the_memory_limit_rejects_new_jobs_but_accepts_resubmits() {
     let resident_bytes_max = weight(&payload(1, "q", b"12345")) * 2;
     let limits = Limits { resident_bytes_max, ..Limits::default() };
     let mut rig = Rig::with_limits(limits);
@@ -122,7 +122,7 @@ fn batched_submits_have_independent_outcomes() {
 fn assignment_starts_the_job_with_a_fence_from_its_entry() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     rig.now = 5_000;
     // The first pair is invalid. The others keep the fences of their own positions.
     assert_eq!(rig.assign(vec![pair(9, "w", 1), pair(1, "w", 1), pair(2, "w", 1)]), 2);
@@ -151,9 +151,9 @@ fn stale_or_invalid_assignment_is_skipped() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=6);
     rig.submit(payload(7, "mail", b"x"));
-    rig.register_commands("w", 1);
-    rig.register_commands("lost", 1);
-    rig.register_commands("left", 1);
+    rig.register_command_worker("w", 1);
+    rig.register_command_worker("lost", 1);
+    rig.register_command_worker("left", 1);
     rig.register(registration("mailer", 1, 1, Serves::Payloads(vec![queue("mail")])));
     rig.lose_worker("lost", 1);
     rig.release("left", 1, &[], true);
@@ -177,10 +177,10 @@ fn stale_or_invalid_assignment_is_skipped() {
 }
 
 #[test]
-fn assignment_beyond_the_last_fence_of_an_entry_is_skipped() {
+fn assignments_beyond_the_per_entry_limit_are_skipped() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     let mut pairs = vec![pair(99, "w", 1); 4095];
     pairs.push(pair(1, "w", 1));
     pairs.push(pair(2, "w", 1));
@@ -194,7 +194,7 @@ fn assignment_beyond_the_last_fence_of_an_entry_is_skipped() {
 fn report_with_the_current_fence_finishes_the_job_and_frees_the_slot() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     rig.now = 9_000;
     assert_eq!(rig.report(update(1, fence, true)), UpdateOutcome::Applied);
@@ -212,7 +212,7 @@ fn report_with_the_current_fence_finishes_the_job_and_frees_the_slot() {
 fn repeated_report_is_applied_once() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, true));
     let before = rig.machine.view(id(1));
@@ -226,8 +226,8 @@ fn repeated_report_is_applied_once() {
 fn stale_report_names_the_current_holder() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
-    rig.register_commands("a", 1);
-    rig.register_commands("b", 1);
+    rig.register_command_worker("a", 1);
+    rig.register_command_worker("b", 1);
     let old = rig.assign_one(1, "a", 1);
     rig.lose_worker("a", 1);
     let stale = |status, fence: Fence, name| UpdateOutcome::StaleFence {
@@ -257,7 +257,7 @@ fn report_for_an_unassigned_or_unknown_job_is_rejected() {
 fn report_is_stale_after_worker_loss_failed_the_job() {
     let mut rig = Rig::with_limits(Limits { attempts_max: 1, ..Limits::default() });
     rig.submit_commands([1]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     rig.lose_worker("w", 1);
     let stale = UpdateOutcome::StaleFence {
@@ -272,7 +272,7 @@ fn report_is_stale_after_worker_loss_failed_the_job() {
 fn long_output_and_error_are_truncated() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     let mut output = vec![b'x'; OUTPUT_BYTES_MAX + 3];
     output[OUTPUT_BYTES_MAX + 2] = b'!';
@@ -295,7 +295,7 @@ fn long_output_and_error_are_truncated() {
 fn batched_reports_have_independent_outcomes() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     let one = rig.assign_one(1, "w", 1);
     let batch = vec![update(3, one, true), update(2, one, true), update(1, one, true)];
     let Outcome::Updated(outcomes) = rig.apply(Command::BatchUpdateJobStatus(batch)) else {
@@ -310,7 +310,7 @@ fn batched_reports_have_independent_outcomes() {
 fn cancel_finishes_a_pending_or_running_job_immediately() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     assert_eq!(rig.cancel(1), CancelOutcome::Cancelled);
     let withdrawn =
@@ -333,7 +333,7 @@ fn cancel_finishes_a_pending_or_running_job_immediately() {
 fn cancel_of_finished_or_unknown_job_is_a_no_op() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, true));
     rig.cancel(2);
@@ -380,7 +380,7 @@ fn noops_advance_the_index_and_record_digests() {
 fn cloned_image_ignores_later_changes() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=100);
-    rig.register_commands("w", 50);
+    rig.register_command_worker("w", 50);
     let image = rig.machine.clone();
     let digest = image.digest();
     for number in 1..=50 {

@@ -23,7 +23,7 @@ fn priority(priority: u8) -> Correction {
     Correction { priority: Some(priority), ..Correction::default() }
 }
 
-fn needs_correction(pairs: &[(&str, u64)]) -> Correction {
+fn resource_correction(pairs: &[(&str, u64)]) -> Correction {
     let need = pairs.iter().map(|(name, amount)| ((*name).to_owned(), *amount)).collect();
     Correction { need, ..Correction::default() }
 }
@@ -36,7 +36,7 @@ fn scheduler_uses_updated_priority_resources_and_tags() {
     assert!(update(rig, 2, priority(9), false));
     assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.finish(2, true);
-    assert!(update(rig, 1, needs_correction(&[("gpu", 1)]), false));
+    assert!(update(rig, 1, resource_correction(&[("gpu", 1)]), false));
     assert_eq!(rig.start_scheduled_jobs(), NONE);
     assert!(!rig.try_assign(1), "an assignment from before the update is skipped");
     assert!(update(rig, 3, Correction { tags: Some(tags(&[])), ..Correction::default() }, false));
@@ -63,9 +63,9 @@ fn update_merges_resource_needs_up_to_eight_entries() {
     let rig = &mut Rig::with_round_trips(Level::PLACEMENT);
     rig.submit_commands([1]);
     let eight = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| (name, 1));
-    assert!(update(rig, 1, needs_correction(&eight), false));
-    assert!(!update(rig, 1, needs_correction(&[("i", 1)]), false));
-    assert!(update(rig, 1, needs_correction(&[("a", 0), ("b", 2), ("i", 1)]), false));
+    assert!(update(rig, 1, resource_correction(&eight), false));
+    assert!(!update(rig, 1, resource_correction(&[("i", 1)]), false));
+    assert!(update(rig, 1, resource_correction(&[("a", 0), ("b", 2), ("i", 1)]), false));
     assert_eq!(rig.job(1).size().needs.as_str(), "b=2,c=1,d=1,e=1,f=1,g=1,h=1,i=1");
 }
 

@@ -70,7 +70,7 @@ fn counted_delays_and_errors_use_the_same_retry_budget() {
 }
 
 #[test]
-fn counted_delay_is_exact_and_holds_its_group() {
+fn group_hold_that_uses_a_retry_lasts_exactly_its_delay() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit(member_with(1, "a", Options { retries: 1, ..Options::default() }));
     rig.submit(member_with(2, "a", Options::default()));

@@ -250,7 +250,7 @@ fn failed_jobs_have_their_own_retention_and_drops_are_counted() {
         ..Limits::default()
     };
     let mut rig = Rig::with_limits(limits);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     for (number, completed) in [(1, true), (2, false)] {
         rig.submit_commands([number]);
         let fence = rig.assign_one(number, "w", 1);

@@ -177,7 +177,7 @@ fn purged_failed_prerequisite_keeps_failing_its_dependent() {
 }
 
 #[test]
-fn retry_failed_by_a_purged_prerequisite_frees_its_unique_key() {
+fn retried_job_frees_its_unique_key_if_a_purged_prerequisite_fails_it() {
     let mut rig = rig([command(1)]);
     rig.run(1, false);
     rig.submit(command_with(
@@ -290,7 +290,7 @@ fn cancelled_attempt_keeps_its_slot_and_key_and_blocks_dependents_until_stopped(
         let other = |job| NewJob { queue: queue("other"), ..job };
         let dependent = |number| other(command_with(number, options_after(1, AfterFailed::Run)));
         let mut rig = rig([command_with(1, unique_options()), command(2), dependent(3)]);
-        rig.register_commands("gone", 1);
+        rig.register_command_worker("gone", 1);
         let fence = rig.assign_one(1, "gone", 1);
         rig.cancel(1);
         assert_eq!(rig.status(1), Status::Cancelled);

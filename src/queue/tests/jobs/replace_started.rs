@@ -35,7 +35,7 @@ fn replacing_a_retrying_job_requires_feature_level_8() {
 }
 
 #[test]
-fn waiting_successor_is_replaced_too() {
+fn replacement_cancels_both_the_retrying_job_and_its_pending_duplicate() {
     let mut rig = rig_with_running_job(Level::RESILIENCE);
     assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Created);
     assert_eq!(rig.start_scheduled_jobs(), NONE, "a running job is not replaced");

@@ -22,7 +22,7 @@ use crate::wire::message::{Code, Reply, Request};
 fn rig(limits: Limits) -> Rig {
     let mut rig = Rig::with_limits(limits);
     rig.raise_level(Level::RESULTS);
-    rig.register_commands("w", 64);
+    rig.register_command_worker("w", 64);
     rig
 }
 
@@ -135,7 +135,7 @@ fn output_is_kept_up_to_the_limit_of_its_job() {
 }
 
 #[test]
-fn failed_output_is_readable_until_the_next_attempt_within_a_budget() {
+fn failed_attempt_keeps_its_output_until_the_retry_if_the_budget_allows() {
     let mut rig = rig(Limits { dead_bytes_max: 100_000, ..Limits::default() });
     let options =
         Options { retries: 1, backoff_ms: 0, keep_output: Some(1 << 20), ..Options::default() };

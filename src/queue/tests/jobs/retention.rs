@@ -254,7 +254,7 @@ fn retention_matches_a_naive_model() {
     for seed in 0..sample_or_full(10, 60) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut rig = Rig::new();
-        rig.register_commands("w", 4);
+        rig.register_command_worker("w", 4);
         let queues = vec![queue("a"), queue("b")];
         let serves = Serves::Payloads(queues);
         rig.register(registration("p", 1, 4, serves));

@@ -49,7 +49,7 @@ fn save_reader_step(rig: &mut Rig) {
     rig.apply(Command::WriteCheckpoints(vec![write]));
 }
 
-fn repair_input(rig: &mut Rig) {
+fn rerun_input_successfully(rig: &mut Rig) {
     assert_eq!(rig.retry(INPUT), RetryOutcome::Retried);
     rig.run(INPUT, true);
 }
@@ -58,7 +58,7 @@ fn reader_has_stale_inputs(rig: &Rig) -> bool {
     rig.machine.job_record(id(READER)).unwrap().stale_inputs
 }
 
-fn assert_only_a_restart_helps(rig: &mut Rig) {
+fn assert_reader_needs_restart(rig: &mut Rig) {
     assert_eq!(rig.retry(READER), RetryOutcome::Refused(Status::Failed));
     let ignoring = rig.apply(Command::RetryJobIgnoringAfter(vec![id(READER)]));
     assert_eq!(ignoring, Outcome::Retried(vec![RetryOutcome::Refused(Status::Failed)]));
@@ -86,17 +86,17 @@ fn retry_with_stale_steps_is_rejected_even_if_the_input_was_purged() {
     for is_purged in [false, true] {
         for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 0) {
             rig.finish(READER, false);
-            repair_input(rig);
+            rerun_input_successfully(rig);
             if is_purged {
                 rig.apply(Command::PurgeJob(vec![id(INPUT)]));
             }
-            assert_only_a_restart_helps(rig);
+            assert_reader_needs_restart(rig);
         }
     }
 }
 
 #[test]
-fn retry_together_with_its_input_is_rejected() {
+fn retrying_a_job_with_saved_steps_together_with_its_input_is_rejected() {
     let ids = || vec![id(READER), id(INPUT)];
     for is_bulk in [false, true] {
         for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 0) {
@@ -111,7 +111,7 @@ fn retry_together_with_its_input_is_rejected() {
             }
             assert_eq!(rig.status(READER), Status::Failed);
             rig.run(INPUT, true);
-            assert_only_a_restart_helps(rig);
+            assert_reader_needs_restart(rig);
         }
     }
 }
@@ -120,10 +120,10 @@ fn retry_together_with_its_input_is_rejected() {
 fn pending_job_with_stale_steps_fails_instead_of_starting() {
     for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
         rig.finish(READER, false);
-        repair_input(rig);
+        rerun_input_successfully(rig);
         assert!(!rig.try_assign(READER));
         assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
-        assert_only_a_restart_helps(rig);
+        assert_reader_needs_restart(rig);
     }
 }
 
@@ -138,7 +138,7 @@ fn explain_warns_that_stale_inputs_will_fail_a_pending_job() {
         assert!(!why.reasons.iter().any(is_stale), "{why:?}");
         assert!(why.sentence(&backoff).contains("attempt 2 starts in"));
 
-        repair_input(rig);
+        rerun_input_successfully(rig);
         let why = rig.machine.explain(id(READER)).unwrap();
         let first = why.reasons.first().unwrap();
         assert!(is_stale(first), "{why:?}");
@@ -150,19 +150,19 @@ fn explain_warns_that_stale_inputs_will_fail_a_pending_job() {
 #[test]
 fn running_job_with_stale_steps_fails_instead_of_completing() {
     for rig in &mut rigs_with_saved_step(Level::PLACEMENT, 1) {
-        repair_input(rig);
+        rerun_input_successfully(rig);
         rig.finish(READER, true);
         assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
-        assert_only_a_restart_helps(rig);
+        assert_reader_needs_restart(rig);
     }
 }
 
 #[test]
-fn stale_inputs_mark_a_first_attempt_without_steps_and_fail_a_later_one() {
+fn stale_inputs_only_flag_a_stepless_first_attempt_but_fail_a_retry() {
     for is_batch in [false, true] {
         let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1);
         let second = &mut rig.clone();
-        repair_input(rig);
+        rerun_input_successfully(rig);
         rig.finish(READER, true);
         assert_eq!((rig.status(READER), reader_has_stale_inputs(rig)), (Status::Completed, true));
         assert_eq!(
@@ -172,7 +172,7 @@ fn stale_inputs_mark_a_first_attempt_without_steps_and_fail_a_later_one() {
 
         second.finish(READER, false);
         second.assign_one(READER, "w", 1);
-        repair_input(second);
+        rerun_input_successfully(second);
         second.finish(READER, true);
         assert_eq!(second.status(READER), Status::Failed);
         assert_eq!(second.retry(READER), RetryOutcome::Retried);
@@ -189,14 +189,14 @@ fn stale_input_check_needs_level_9_and_covers_steps_saved_earlier() {
     for rig in &mut rigs_with_saved_step(Level::RESILIENCE, 0) {
         rig.finish(READER, false);
         let upgraded = &mut rig.clone();
-        repair_input(rig);
+        rerun_input_successfully(rig);
         assert_eq!(rig.retry(READER), RetryOutcome::Retried);
         rig.run(READER, true);
         assert_eq!(rig.status(READER), Status::Completed);
 
         upgraded.raise_level(Level::PLACEMENT);
-        repair_input(upgraded);
-        assert_only_a_restart_helps(upgraded);
+        rerun_input_successfully(upgraded);
+        assert_reader_needs_restart(upgraded);
     }
 }
 

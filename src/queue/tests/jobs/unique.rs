@@ -23,7 +23,7 @@ fn unique_for(number: u64, key: &str, ms: u64) -> NewJob {
 #[test]
 fn key_is_released_when_its_job_finishes_with_any_status() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     assert_eq!(rig.submit(unique(1, "k")), SubmitOutcome::Created);
     assert_eq!(rig.submit(unique(2, "k")), SubmitOutcome::Taken(id(1)));
     assert_eq!(rig.submit(unique(1, "k")), SubmitOutcome::Known, "the same submit again");
@@ -152,7 +152,7 @@ fn replacing_job(number: u64) -> NewJob {
 fn pending_job_can_be_replaced_but_a_running_one_cannot() {
     assert_eq!(Command::SubmitJob(vec![replacing_job(1)]).level(), Level::CORRECTIONS);
     let mut rig = Rig::new();
-    rig.register_commands("w", 4);
+    rig.register_command_worker("w", 4);
     rig.submit(with_options(unique(1, "k"), |it| it.retries = 1));
     let fence = rig.assign_one(1, "w", 1);
     assert_eq!(rig.submit(replacing_job(2)), SubmitOutcome::Untied(Untied::HolderRuns(id(1))));
@@ -192,7 +192,7 @@ fn timed_key_holder_can_be_replaced_if_failed_but_not_if_completed() {
         [(false, SubmitOutcome::Created), (true, SubmitOutcome::Untied(Untied::HolderEnded(id(1))))]
     {
         let mut rig = Rig::new();
-        rig.register_commands("w", 4);
+        rig.register_command_worker("w", 4);
         rig.submit(unique_for(1, "k", 60_000));
         let fence = rig.assign_one(1, "w", 1);
         rig.report(update(1, fence, completed));
@@ -202,7 +202,7 @@ fn timed_key_holder_can_be_replaced_if_failed_but_not_if_completed() {
 }
 
 #[test]
-fn expired_keys_schedule_a_cleanup_only_above_1024() {
+fn expiry_cleanup_is_scheduled_only_for_more_than_1024_timed_keys() {
     let mut rig = Rig::new();
     let job = |number: u64| unique_for(number, &number.to_string(), 5_000);
     rig.apply(Command::SubmitJob((1..=1024).map(job).collect()));

@@ -25,7 +25,7 @@ fn only_change(rig: &Rig) -> &Change {
 #[test]
 fn job_lifecycle_emits_changes() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     assert_eq!(only_change(&rig).what, What::WorkerRegistered);
     assert_eq!(only_change(&rig).worker, Some(worker("w")));
     rig.submit(command_with(1, Options { priority: 7, ..Options::default() }));
@@ -53,7 +53,7 @@ fn job_lifecycle_emits_changes() {
 #[test]
 fn failure_change_has_reason_and_retry_time() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit(command_with(1, Options { retries: 1, ..Options::default() }));
     let fence = rig.assign_one(1, "w", 1);
     let mut report = update(1, fence, false);
@@ -87,7 +87,7 @@ fn failure_change_has_reason_and_retry_time() {
 #[test]
 fn worker_loss_precedes_its_job_changes() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     rig.submit_commands([1, 2]);
     rig.assign_one(1, "w", 1);
     rig.assign_one(2, "w", 1);
@@ -95,7 +95,7 @@ fn worker_loss_precedes_its_job_changes() {
     assert_eq!(change_kinds(&rig), [What::WorkerLost, What::Retrying, What::Retrying]);
     assert!(rig.changes[1].error.as_ref().unwrap().contains("was lost"));
     assert_eq!(rig.changes[1].held_ms, None);
-    rig.register_commands("v", 1);
+    rig.register_command_worker("v", 1);
     rig.release("v", 1, &[], true);
     assert_eq!(change_kinds(&rig), [What::WorkerLeft]);
 }
@@ -123,7 +123,7 @@ fn rules_and_purges_emit_changes() {
 #[test]
 fn worker_controls_and_progress_emit_changes() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let decide = |rig: &mut Rig, intake| {
         rig.apply(Command::ChangeWorker(worker("w"), intake));
     };

@@ -40,8 +40,8 @@ fn list_filters_combine() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=40);
     rig.submit(payload(41, "mail", b"x"));
-    rig.register_commands("a", 2);
-    rig.register_commands("b", 2);
+    rig.register_command_worker("a", 2);
+    rig.register_command_worker("b", 2);
     rig.assign(vec![pair(2, "a", 1), pair(1, "a", 1), pair(3, "b", 1)]);
     let fence = rig.machine.job(id(2)).unwrap().fence().unwrap();
     rig.report(update(2, fence, true));
@@ -79,7 +79,7 @@ fn list_filters_combine() {
 fn list_page_with_large_outputs_ends_early() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=100);
-    rig.register_commands("w", 100);
+    rig.register_command_worker("w", 100);
     rig.assign((1..=100).map(|number| pair(number, "w", 1)).collect());
     let index = rig.machine.applied_index();
     for number in 1..=100 {
@@ -170,7 +170,7 @@ fn sparse_filter_returns_a_short_page_with_a_cursor() {
 #[test]
 fn rare_status_pages_are_sorted_by_id_in_both_directions() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 8);
+    rig.register_command_worker("w", 8);
     rig.apply(Command::SubmitJob((1..=100).map(command).collect()));
     for number in [70, 10, 40] {
         let fence = rig.assign_one(number, "w", 1);
@@ -210,7 +210,7 @@ fn submission_order_is_independent_of_ids() {
         let mut numbers: Vec<u64> = (1..=100).collect();
         fastrand::Rng::with_seed(seed).shuffle(&mut numbers);
         let mut rig = Rig::new();
-        rig.register_commands("w", 8);
+        rig.register_command_worker("w", 8);
         rig.apply(Command::SubmitJob(numbers.iter().copied().map(command).collect()));
         for number in [70, 10, 40, 90] {
             let fence = rig.assign_one(number, "w", 1);
@@ -250,7 +250,7 @@ fn submission_order_cursor_survives_a_purge_of_its_job() {
 }
 
 #[test]
-fn newest_page_costs_the_same_in_a_large_table() {
+fn cost_of_listing_the_newest_jobs_is_independent_of_job_count() {
     let steps = |count: u64| {
         let mut rig = Rig::new().unchecked();
         for first in (0..count).step_by(100) {

@@ -30,7 +30,7 @@ fn change(rig: &mut Rig, change: QueueChange) {
 #[test]
 fn unblocked_job_is_reported_as_next() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
     assert_eq!(reasons(&rig, 1), [Reason::Next]);
     assert_eq!(rig.machine.why(id(2)), None);
@@ -39,7 +39,7 @@ fn unblocked_job_is_reported_as_next() {
 #[test]
 fn reasons_are_ordered_by_importance() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     change(&mut rig, QueueChange::Limit(Some(1)));
     rig.submit_commands([1]);
     rig.assign_one(1, "w", 1);
@@ -85,7 +85,7 @@ fn unsuitable_and_lost_workers_are_not_counted() {
     rig.submit_commands([1]);
     rig.submit(payload(2, "mail", b"x"));
     assert_eq!(reasons(&rig, 1), [Reason::NoWorker { is_payload: false }]);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("other")])));
     assert_eq!(reasons(&rig, 2), [Reason::NoWorker { is_payload: true }]);
     rig.register(registration("n", 1, 1, Serves::Payloads(vec![queue("mail")])));
@@ -125,8 +125,8 @@ fn format_tags(tags: &[Tag]) -> String {
 #[test]
 fn full_workers_and_jobs_ahead_are_counted() {
     let mut rig = Rig::new();
-    rig.register_commands("a", 1);
-    rig.register_commands("b", 2);
+    rig.register_command_worker("a", 1);
+    rig.register_command_worker("b", 2);
     // This worker is full but irrelevant, because it serves payloads.
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("default")])));
     rig.submit_commands(1..=3);
@@ -152,7 +152,7 @@ fn full_workers_and_jobs_ahead_are_counted() {
 #[test]
 fn rate_limit_reason_names_the_next_start() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 9);
+    rig.register_command_worker("w", 9);
     let rate = Rate { count: 1, per_ms: 400 };
     change(&mut rig, QueueChange::Rate(Some(rate)));
     rig.submit_commands([1, 2]);
@@ -170,7 +170,7 @@ fn rate_limit_reason_names_the_next_start() {
 #[test]
 fn failed_attempt_is_shown_with_its_retry() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit(command_with(1, Options { retries: 1, backoff_ms: 8_000, ..Options::default() }));
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, false));
@@ -190,8 +190,8 @@ fn failed_attempt_is_shown_with_its_retry() {
 #[test]
 fn running_job_explains_its_worker_choice() {
     let mut rig = Rig::new();
-    rig.register_commands("a", 4);
-    rig.register_commands("b", 4);
+    rig.register_command_worker("a", 4);
+    rig.register_command_worker("b", 4);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("default")])));
     rig.submit_commands([1]);
     rig.submit(command_with(2, Options { timeout_ms: Some(7_000), ..Options::default() }));
@@ -216,7 +216,7 @@ fn running_job_explains_its_worker_choice() {
 #[test]
 fn explain_shows_the_outcome_of_a_finished_job() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1, 2]);
     let fence = rig.assign_one(1, "w", 1);
     rig.now = 4_000;

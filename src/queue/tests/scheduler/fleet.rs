@@ -6,7 +6,7 @@ use crate::jobs::job::{NewJob, Serves};
 use crate::jobs::lease::{ProcessClaim, ProcessId};
 use crate::jobs::options::Options;
 use crate::jobs::resources::{Resource, Selection};
-use crate::queue::scheduler::{Memory, Proposed, schedule_with_memory};
+use crate::queue::scheduler::{Memory, Proposed, schedule_with_history};
 use crate::queue::tests::builders::{command_with, number, queue, registration, tags};
 use crate::queue::tests::rig::Rig;
 use crate::types::{GroupName, Level};
@@ -101,7 +101,7 @@ impl Fleet {
 
     pub(super) fn schedule(&mut self) -> Vec<Pair> {
         let (machine, memory) = (&self.rig.machine, &mut self.memory);
-        schedule_with_memory(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
+        schedule_with_history(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
     }
 
     /// Applies the scheduler's choice, none of which may be rejected. Returns the jobs that start.

@@ -86,7 +86,7 @@ fn priority_overrides_round_robin() {
 fn queues_take_turns_only_from_level_7() {
     for (level, expected) in [(Level::CORRECTIONS, [1, 2, 3, 4]), (Level::GROUPS, [1, 4, 2, 3])] {
         let mut rig = Rig::at_level(level);
-        rig.register_commands("w", 1);
+        rig.register_command_worker("w", 1);
         for (number, name) in (1..).zip(["bulk", "bulk", "bulk", "mail"]) {
             rig.submit(member(number, name, ""));
         }
@@ -175,7 +175,7 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
         });
     }
     // The limit is below the number of free slots, but the queue cannot use that many.
-    rig.register_commands("unrelated", 32);
+    rig.register_command_worker("unrelated", 32);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(10))));
     for number in 1..=5 {
         rig.submit(NewJob { queue: queue("other"), ..member_with(number, "", needs("x")) });
@@ -239,7 +239,7 @@ fn order_survives_retries_lost_workers_and_manual_retries() {
     rig.finish(1, true);
     assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.lose_worker("w", 1);
-    rig.register_commands("other", 9);
+    rig.register_command_worker("other", 9);
     assert_eq!(rig.start_scheduled_jobs(), [2]);
 
     // A dead job no longer blocks its group. After a manual retry, it goes first again.

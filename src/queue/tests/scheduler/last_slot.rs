@@ -78,7 +78,7 @@ fn only_the_last_slot_is_reserved_until_the_urgent_job_starts() {
 }
 
 #[test]
-fn reservation_expires_behind_a_long_attempt() {
+fn slot_reservation_expires_while_a_long_attempt_blocks_the_job() {
     let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     rig.submit(gpu_job(1, "a", 9));
     submit_to_groups(&mut rig, 2, &["a"]);

@@ -12,7 +12,7 @@ use crate::types::JobId;
 /// A rig with a command worker and a payload worker for `mail` and `post`, with nine slots each.
 fn rig() -> Rig {
     let mut rig = Rig::new();
-    rig.register_commands("w", 9);
+    rig.register_command_worker("w", 9);
     rig.register(registration("m", 1, 9, Serves::Payloads(vec![queue("mail"), queue("post")])));
     rig
 }

@@ -96,7 +96,7 @@ fn why(rig: &Rig, job: u64) -> String {
 #[test]
 fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
     let mut rig = with_workers(&[("a", 8, ""), ("b", 8, "gpu=0,1"), ("c", 16, "gpu=7,")]);
-    rig.register_commands("released", 64);
+    rig.register_command_worker("released", 64);
     let wide = submit(&mut rig, "q", sized_options(12, ""));
     let [first, second, third, fourth] =
         [(); 4].map(|()| submit(&mut rig, "q", sized_options(1, "gpu=1")));
@@ -163,7 +163,7 @@ fn stopping_and_detached_attempts_keep_their_devices() {
 }
 
 /// Returns how many small jobs start after a large one is submitted, and before it starts.
-fn small_starts_before_large(small_queue: &str, rule: Option<QueueChange>, sizes: u32) -> usize {
+fn count_overtaking_small_jobs(small_queue: &str, rule: Option<QueueChange>, sizes: u32) -> usize {
     let mut rig = with_workers(&[("a", 4, "gpu=0,1,2,3"), ("b", 4, "gpu=0,1,2,3")]);
     if sizes > 0 {
         rig = rig.unchecked();
@@ -189,15 +189,15 @@ fn small_starts_before_large(small_queue: &str, rule: Option<QueueChange>, sizes
 #[test]
 fn large_job_starts_once_one_worker_has_finished_its_jobs() {
     crate::seeded_bugs::plant_for_test();
-    assert_eq!(small_starts_before_large("q", None, 0), 3);
-    assert!(small_starts_before_large("other", None, 0) <= 5);
-    assert!(small_starts_before_large("q", Some(QueueChange::Limit(Some(6))), 0) <= 7);
+    assert_eq!(count_overtaking_small_jobs("q", None, 0), 3);
+    assert!(count_overtaking_small_jobs("other", None, 0) <= 5);
+    assert!(count_overtaking_small_jobs("q", Some(QueueChange::Limit(Some(6))), 0) <= 7);
     // With this many sizes, the queue is wide.
-    assert_eq!(small_starts_before_large("q", None, 200), 3);
+    assert_eq!(count_overtaking_small_jobs("q", None, 200), 3);
 }
 
 #[test]
-fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
+fn large_job_keeps_its_turn_while_small_jobs_start_on_other_workers() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = with_workers(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
     let first = submit(&mut rig, "q", sized_options(1, "gpu=1"));

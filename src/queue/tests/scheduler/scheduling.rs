@@ -42,7 +42,7 @@ fn schedule_without_jobs_or_workers_chooses_nothing() {
     rig.submit_commands([1]);
     assert!(scheduled_pairs(&rig, &Proposed::default(), 10).is_empty());
     let mut rig = Rig::new();
-    rig.register_commands("a", 1);
+    rig.register_command_worker("a", 1);
     assert!(scheduled_pairs(&rig, &Proposed::default(), 10).is_empty());
 }
 
@@ -50,8 +50,8 @@ fn schedule_without_jobs_or_workers_chooses_nothing() {
 fn schedule_fills_slots_evenly_without_overcommitting() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=9);
-    rig.register_commands("a", 2);
-    rig.register_commands("b", 4);
+    rig.register_command_worker("a", 2);
+    rig.register_command_worker("b", 4);
     let expected = owned_pairs(&[(1, "a"), (2, "b"), (3, "b"), (4, "a"), (5, "b"), (6, "b")]);
     assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 100), expected);
     assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 3), expected[..3]);
@@ -63,7 +63,7 @@ fn load_ties_go_to_the_least_recently_assigned_worker() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=4);
     for name in ["a", "b", "c"] {
-        rig.register_commands(name, 1);
+        rig.register_command_worker(name, 1);
     }
     let mut fences = Vec::new();
     for (number, name) in [(1, "b"), (2, "a")] {
@@ -79,8 +79,8 @@ fn load_ties_go_to_the_least_recently_assigned_worker() {
 fn load_ties_treat_proposed_assignments_as_most_recent() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=4);
-    rig.register_commands("a", 4);
-    rig.register_commands("b", 4);
+    rig.register_command_worker("a", 4);
+    rig.register_command_worker("b", 4);
     let fence = rig.assign_one(1, "b", 1);
     rig.report(update(1, fence, true));
     rig.assign_one(2, "a", 1);
@@ -96,11 +96,11 @@ fn load_ties_treat_proposed_assignments_as_most_recent() {
 fn assignment_recency_survives_a_worker_restart() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=2);
-    rig.register_commands("a", 1);
+    rig.register_command_worker("a", 1);
     let fence = rig.assign_one(1, "a", 1);
     rig.report(update(1, fence, true));
     rig.register(registration("a", 2, 1, Serves::Commands));
-    rig.register_commands("b", 1);
+    rig.register_command_worker("b", 1);
     assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 1), owned_pairs(&[(2, "b")]));
 }
 
@@ -111,7 +111,7 @@ fn unassignable_job_blocks_no_others() {
     rig.submit(payload(2, "mail", b""));
     rig.submit_commands([3]);
     rig.submit(payload(4, "mail", b""));
-    rig.register_commands("a", 4);
+    rig.register_command_worker("a", 4);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("mail"), queue("post")])));
     assert_eq!(scheduled_pairs(&rig, &Proposed::default(), 9), owned_pairs(&[(2, "m"), (3, "a")]));
 }
@@ -131,8 +131,8 @@ fn multi_queue_worker_gets_jobs_in_commit_order() {
 fn job_of_a_lost_worker_is_scheduled_first() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
-    rig.register_commands("a", 1);
-    rig.register_commands("b", 1);
+    rig.register_command_worker("a", 1);
+    rig.register_command_worker("b", 1);
     rig.assign_one(1, "a", 1);
     rig.assign_one(2, "b", 1);
     rig.lose_worker("a", 1);
@@ -145,8 +145,8 @@ fn job_of_a_lost_worker_is_scheduled_first() {
 fn schedule_skips_dead_workers() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=3);
-    rig.register_commands("a", 2);
-    rig.register_commands("b", 2);
+    rig.register_command_worker("a", 2);
+    rig.register_command_worker("b", 2);
     let alive = |worker: &WorkerId, start: Incarnation| worker.as_str() == "b" && start.0 == 1;
     let pairs = schedule(&rig.machine, &alive, &Proposed::default(), 9);
     assert_eq!(summarize(&pairs), owned_pairs(&[(1, "b"), (2, "b")]));
@@ -156,8 +156,8 @@ fn schedule_skips_dead_workers() {
 fn schedule_counts_proposed_assignments() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=6);
-    rig.register_commands("a", 2);
-    rig.register_commands("b", 2);
+    rig.register_command_worker("a", 2);
+    rig.register_command_worker("b", 2);
     let mut proposed = Proposed::default();
     assert!(proposed.is_empty());
     let first = schedule(&rig.machine, &all_alive, &proposed, 3);
@@ -185,7 +185,7 @@ fn schedule_counts_proposed_assignments() {
 fn proposals_for_an_old_incarnation_use_no_slots_of_the_new_one() {
     let mut rig = Rig::new();
     rig.submit_commands(1..=2);
-    rig.register_commands("a", 1);
+    rig.register_command_worker("a", 1);
     let mut proposed = Proposed::default();
     proposed.add(&[pair(1, "a", 1)], &rig.machine);
     rig.register(registration("a", 2, 1, Serves::Commands));
@@ -197,8 +197,8 @@ fn proposals_for_an_old_incarnation_use_no_slots_of_the_new_one() {
 fn schedule_is_limited_to_one_entry() {
     let mut rig = Rig::new();
     rig.apply(Command::SubmitJob((1..=5_000).map(command).collect()));
-    rig.register_commands("a", 4_096);
-    rig.register_commands("b", 4_096);
+    rig.register_command_worker("a", 4_096);
+    rig.register_command_worker("b", 4_096);
     assert_eq!(schedule(&rig.machine, &all_alive, &Proposed::default(), usize::MAX).len(), 4_096);
 }
 

@@ -49,7 +49,7 @@ fn dedicated_worker_runs_only_jobs_that_ask_for_it() {
 }
 
 #[test]
-fn starts_on_a_dedicated_worker_do_not_use_up_the_turn_of_other_jobs() {
+fn other_jobs_keep_their_turn_while_a_dedicated_worker_starts_jobs() {
     let mut fleet = Fleet::with_round_trips();
     fleet.register("gpu", &Host { tags: &["gpu"], dedicated: true, ..host(1, &[]) });
     fleet.register("w", &host(1, &[]));

@@ -7,7 +7,7 @@ use crate::jobs::job::Status;
 use crate::jobs::lease::{Lease, ProcessId};
 use crate::jobs::options::Options;
 use crate::queue::apply::resources::SIZES_MAX;
-use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with_memory};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with_history};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{id, number};
 use crate::queue::tests::rig::{NONE, Rig};
@@ -205,7 +205,7 @@ fn measure_scheduler_steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] 
         let (machine, proposed) = (&fleet.rig.machine, Proposed::default());
         let jobs = std::slice::from_ref(&job);
         let pairs =
-            place_with_memory(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs).unwrap();
+            place_with_history(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs).unwrap();
         let job_number = number(job.id);
         fleet.rig.submit_all([job]);
         assert_eq!(fleet.rig.assign(pairs), 1);

@@ -256,7 +256,7 @@ fn cancelled_attempt_blocks_its_retry_for_its_lease() {
 }
 
 #[test]
-fn result_that_was_ready_in_time_survives_the_timeout() {
+fn timeout_waits_for_a_reconnecting_worker_to_report_its_result() {
     let mut rig =
         rig_with_running_jobs(Some(1), [Options { timeout_ms: Some(1000), ..leased_options() }]);
     let expire = Command::ExpireAttempts(vec![rig.attempt(1)]);

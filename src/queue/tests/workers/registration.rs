@@ -74,7 +74,7 @@ fn payload_worker_cannot_use_a_node_name() {
 }
 
 #[test]
-fn abandoning_the_last_incarnation_uses_no_attempt() {
+fn abandoning_the_current_incarnation_uses_no_attempt() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(command_registration("w", 1));

@@ -26,7 +26,7 @@ fn rig_with_stopping_job(slots: u32, level: Level) -> Rig {
 fn stopping_attempt_counts_towards_the_load_from_level_8() {
     for (level, running, chosen) in [(Level::GROUPS, 0, "w"), (Level::RESILIENCE, 1, "x")] {
         let mut rig = rig_with_stopping_job(2, level);
-        rig.register_commands("x", 2);
+        rig.register_command_worker("x", 2);
         rig.submit_commands([2]);
         rig.assign_one(2, "x", 1);
         rig.finish(2, true);

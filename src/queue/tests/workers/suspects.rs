@@ -156,7 +156,7 @@ fn started_jobs_of_a_prefetching_worker_become_suspects() {
 }
 
 #[test]
-fn only_job_of_a_prefetching_worker_gets_no_free_attempt() {
+fn crash_uses_an_attempt_if_a_prefetching_worker_has_a_single_job() {
     let mut rig = prefetching_rig(Level::ELEMENTS, 1);
     assert_eq!([(); 4].map(|()| start_and_crash(&mut rig, &[1])), [1, 1, 1, 0]);
 }
@@ -217,7 +217,7 @@ fn ordered_group_waits_for_its_suspect() {
 fn each_worker_gets_at_most_one_suspect_including_proposals() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=4).map(plain_job));
-    rig.register_commands("x", 4);
+    rig.register_command_worker("x", 4);
     let mut proposed = Proposed::default();
     let round = |proposed: &Proposed, max| schedule(&rig.machine, &|_, _| true, proposed, max);
     let first = round(&proposed, 1);

@@ -46,7 +46,7 @@ fn register_incarnation_of_w(rig: &mut Rig, start: u64, gave_up: Option<u64>) {
 #[test]
 fn quiet_worker_keeps_its_jobs_and_gets_no_new_ones() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 2);
+    rig.register_command_worker("w", 2);
     rig.submit_commands(1..=2);
     let fence = rig.assign_one(1, "w", 1);
     let pairs = rig.schedule();
@@ -62,7 +62,7 @@ fn quiet_worker_keeps_its_jobs_and_gets_no_new_ones() {
 }
 
 #[test]
-fn restart_keeps_quiet_and_clears_drain() {
+fn worker_restart_keeps_quiet_mode_but_clears_drain_mode() {
     let mut rig = Rig::new();
     register_incarnation_of_w(&mut rig, 1, None);
     set_intake(&mut rig, "w", Intake::Drain);
@@ -80,7 +80,7 @@ fn restart_keeps_quiet_and_clears_drain() {
 fn lost_worker_can_be_quieted_but_not_drained() {
     let mut rig = Rig::new();
     assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::NotFound);
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.lose_worker("w", 1);
     assert_eq!(set_intake(&mut rig, "w", Intake::Drain), WorkerOutcome::Gone);
     assert_eq!(set_intake(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 0 });
@@ -89,11 +89,11 @@ fn lost_worker_can_be_quieted_but_not_drained() {
 }
 
 #[test]
-fn worker_intake_affects_the_digest() {
+fn quiet_and_draining_workers_have_different_digests() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let mut other = Rig::new();
-    other.register_commands("w", 1);
+    other.register_command_worker("w", 1);
     set_intake(&mut rig, "w", Intake::Quiet);
     set_intake(&mut other, "w", Intake::Drain);
     assert_ne!(rig.machine.digest(), other.machine.digest());
@@ -102,7 +102,7 @@ fn worker_intake_affects_the_digest() {
 #[test]
 fn progress_is_kept_after_the_job_finishes() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
     let fence = rig.assign_one(1, "w", 1);
     assert_eq!(progress(&rig, 1), None);
@@ -119,7 +119,7 @@ fn progress_is_kept_after_the_job_finishes() {
 #[test]
 fn progress_of_a_finished_attempt_is_stale() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
     assert_eq!(report_progress(&mut rig, 9, Fence(1), 1, ""), UpdateOutcome::NotFound);
     let is_stale = |it| matches!(it, UpdateOutcome::StaleFence { .. });
@@ -139,7 +139,7 @@ fn progress_of_a_finished_attempt_is_stale() {
 #[test]
 fn out_of_range_progress_is_clamped() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
     let fence = rig.assign_one(1, "w", 1);
     report_progress(&mut rig, 1, fence, 255, &"é".repeat(NOTE_BYTES_MAX));
@@ -151,7 +151,7 @@ fn out_of_range_progress_is_clamped() {
 fn progress_survives_a_restore() {
     for note in ["", "half"] {
         let mut rig = Rig::new();
-        rig.register_commands("w", 1);
+        rig.register_command_worker("w", 1);
         rig.submit_commands([1]);
         let fence = rig.assign_one(1, "w", 1);
         report_progress(&mut rig, 1, fence, 40, note);
@@ -169,7 +169,7 @@ fn late_report(fence: Fence, code: i32) -> Command {
 #[test]
 fn retry_later_exit_code_uses_no_attempt() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     rig.submit_commands([1]);
     for round in 1..=5 {
         let fence = rig.assign_one(1, "w", round);
@@ -198,7 +198,7 @@ fn retry_later_exit_code_uses_no_attempt() {
 #[test]
 fn retry_later_backs_off_and_is_bounded() {
     let mut rig = Rig::new();
-    rig.register_commands("w", 1);
+    rig.register_command_worker("w", 1);
     let options = Options { backoff_ms: 100, backoff_max_ms: 800, ..Options::default() };
     rig.submit(NewJob { options: Options::shared(options), ..command(1) });
     let mut pauses = Vec::new();

@@ -376,7 +376,7 @@ pub(super) async fn perform(
         Operation::Retry => retry(call, &ids).await?,
         Operation::Restart => {
             let mode = RetryMode { ignores_after: false, restarts: true };
-            client.retry_corrected(&ids, &Correction::default(), mode).await?
+            client.find_elements_and_retry(&ids, &Correction::default(), mode).await?
         }
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
@@ -423,7 +423,7 @@ pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), R
     let (client, listed) = (call.client(), ids.to_vec());
     let (unchanged, mode) = (Correction::default(), RetryMode::default());
     if let [_] = ids {
-        return Ok(client.retry_corrected(ids, &unchanged, mode).await?);
+        return Ok(client.find_elements_and_retry(ids, &unchanged, mode).await?);
     }
     let outlines = move |machine: &Machine| {
         let jobs = listed.iter().filter_map(|id| machine.job(*id));
@@ -431,7 +431,7 @@ pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), R
         jobs.map(|job| Outline::from_job(job.view(false))).collect::<Vec<_>>()
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
-    let skipped = client.blocked_retries(&jobs).await?;
+    let skipped = client.retries_that_would_block_groups(&jobs).await?;
     let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
     let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));
     let arrays = jobs.iter().filter(|job| job.options().array_size().is_some());

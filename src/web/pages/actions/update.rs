@@ -34,7 +34,7 @@ pub(super) async fn perform(
     let message = if is_retry {
         let dependents =
             if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
-        first_rejection(call.client().retry_corrected(&[id], &correction, mode).await?)?;
+        first_rejection(call.client().find_elements_and_retry(&[id], &correction, mode).await?)?;
         if !dependents.is_empty() {
             first_rejection(retry(call, &dependents).await?)?;
         }

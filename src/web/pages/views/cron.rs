@@ -53,7 +53,7 @@ pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Ref
                     (body::section(&cron.new.body, None))
                 }
                 div {
-                    (timetable(frame, cron))
+                    (schedule_details(frame, cron))
                     (options::section(frame, job_options, &path, reveals_env))
                 }
             }
@@ -68,7 +68,7 @@ pub(super) fn find<'a>(seen: &PageState<'a>, name: &CronName) -> Result<&'a Cron
     cron.ok_or_else(|| Refusal::not_found(format!("cron {name} does not exist")))
 }
 
-pub(super) fn missed_label(missed: Missed) -> &'static str {
+pub(super) fn missed_run_policy_label(missed: Missed) -> &'static str {
     match missed {
         Missed::Skip => "Skip them",
         Missed::Once => "Run once",
@@ -129,7 +129,7 @@ fn runs(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn timetable(frame: &Frame, cron: &Cron) -> Markup {
+fn schedule_details(frame: &Frame, cron: &Cron) -> Markup {
     let slots = schedule::slots(&cron.new.spec, &cron.new.tz, cron.next_ms);
     html! {
         section #schedule .card {
@@ -150,7 +150,7 @@ fn timetable(frame: &Frame, cron: &Cron) -> Markup {
                         @if slots.is_empty() { "Never" }
                     }
                 }
-                dt { "Missed runs" } dd { (missed_label(cron.new.missed)) }
+                dt { "Missed runs" } dd { (missed_run_policy_label(cron.new.missed)) }
                 dt { "Queue" } dd { (to_queue(frame, &cron.new.queue)) }
                 @if let Some(group) = cron.new.options.as_ref().and_then(|it| it.group.as_ref()) {
                     dt { "Group" } dd { (to_group(frame, &cron.new.queue, group)) }

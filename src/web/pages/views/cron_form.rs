@@ -9,7 +9,7 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, Frame, Tab, render_page};
-use crate::web::pages::views::cron::{find, missed_label};
+use crate::web::pages::views::cron::{find, missed_run_policy_label};
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, cron_path};
 use crate::web::request::Call;
@@ -65,7 +65,7 @@ fn content(frame: &Frame, existing: Option<&Cron>) -> Content {
                 "Missed runs"
                 select name="missed" { @for policy in Missed::ALL {
                     option value=(policy.as_str()) selected[policy == missed] {
-                        (missed_label(policy))
+                        (missed_run_policy_label(policy))
                     }
                 } }
             }

@@ -109,7 +109,7 @@ fn last_run(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
         @if let Some(error) = cron.last_error.as_deref() {
             " " div .detail .error { "Not submitted: " (error) }
         }
-        @if let Some(command) = cron.lost.health.failed_on_failure_outcome() {
+        @if let Some(command) = cron.lost.health.failure_hook_outcome_if_failed() {
             " " div .detail .error { "The on-failure command " (command.describe()) }
         }
         @if !losses.is_empty() { " " div .detail { (losses.join("; ")) } }
@@ -130,7 +130,7 @@ pub(super) fn alerts(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Vec<Ma
             "has stalled: no job has finished since " (frame.clock_time(since)) "." (link(run.job))
         }
     });
-    let command = health.failed_on_failure_outcome().map(|it| {
+    let command = health.failure_hook_outcome_if_failed().map(|it| {
         html! {
             "could not report a problem: its on-failure command " (it.describe()) "."
             (link(it.job))

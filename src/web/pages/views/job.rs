@@ -110,7 +110,7 @@ fn content(
                 }
                 (failure_box::for_job(frame, job))
                 @if seen.machine.has_stale_work(job) { (stale_result_notice(job)) }
-                (link_failed_run_to_cron(seen, frame, job))
+                (edit_cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
                         (meter(progress.percent.into(), 100, "Progress"))
@@ -201,7 +201,7 @@ fn stale_result_notice(job: &Job) -> Markup {
 }
 
 /// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
-fn link_failed_run_to_cron(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn edit_cron_hint(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(cron) = &job.options().cron else { return html! {} };
     let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
     html! {

@@ -50,7 +50,7 @@ fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
             @if let Some((id, template)) = original {
                 input type="hidden" name="like" value=(id);
                 p .wide { "This submits a new job, based on job " (to_job(frame, id)) "." }
-                (uncopied_options(template.options))
+                (uncopied_options_notice(template.options))
             }
             (job_fields::render(frame, original.map(|(_, template)| template)))
             p .form-error .wide role="alert" {}
@@ -64,7 +64,7 @@ fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
 }
 
 /// Lists the options that a copy does not inherit.
-fn uncopied_options(options: &Options) -> Markup {
+fn uncopied_options_notice(options: &Options) -> Markup {
     let omitted = [
         (!options.after.is_empty(), "its prerequisites (after)"),
         (options.batch.is_some(), "its batch (in-batch)"),

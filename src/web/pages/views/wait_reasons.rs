@@ -125,7 +125,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
             }
         },
         JobReason::GroupHeld { .. } => html! {
-            @if let Some(target) = seen.machine.suggested_run_now_job(job) {
+            @if let Some(target) = seen.machine.suggest_job_for_run_now(job) {
                 (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))
             }
         },

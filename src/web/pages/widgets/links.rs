@@ -11,17 +11,17 @@ use crate::web::pages::widgets::display::short_id;
 /// Precedes the names `.` and `..` in a path, because a browser would resolve them.
 pub(crate) const DOTS_PREFIX: &str = "~";
 
-fn named_path(folder: &str, name: &str) -> String {
+fn path_with_dots_escaped(folder: &str, name: &str) -> String {
     let prefix = if matches!(name, "." | "..") { DOTS_PREFIX } else { "" };
     format!("{folder}/{prefix}{name}")
 }
 
 pub(crate) fn queue_path(queue: &QueueName) -> String {
-    named_path("queues", queue.as_str())
+    path_with_dots_escaped("queues", queue.as_str())
 }
 
 pub(crate) fn cron_path(cron: &CronName) -> String {
-    named_path("crons", cron.as_str())
+    path_with_dots_escaped("crons", cron.as_str())
 }
 
 /// Returns the URL of the jobs that match `terms`.

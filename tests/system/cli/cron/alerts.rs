@@ -39,7 +39,7 @@ fn stalled_cron_and_failing_on_failure_command_are_reported() {
 }
 
 #[test]
-fn failure_command_without_a_free_slot_is_shown() {
+fn on_failure_command_waiting_for_a_slot_is_shown_as_pending() {
     let cluster = Cluster::start("cron slots", 1, &["--slots", "1"]);
     let add = ["cron", "add", "bk", "@every 1s", "--unique", "bk", "--on-failure", "true"];
     cluster.ok(&[&add[..], &["--", "sleep", "600"]].concat());

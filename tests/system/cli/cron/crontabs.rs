@@ -20,7 +20,7 @@ fn entry(text: &str) -> Entry {
 }
 
 #[test]
-fn extended_schedules_compute_slots_and_require_their_level() {
+fn extended_cron_syntax_is_evaluated_and_requires_its_feature_level() {
     for (spec, slots) in [
         ("0 12 * * mon#1", ["2026-12-07T12", "2027-01-04T12"]),
         ("0 0 12 ? * MON#1", ["2026-12-07T12", "2027-01-04T12"]),

@@ -238,7 +238,7 @@ fn save_needs_the_admin_role_and_works_over_tls_to_stdout() {
 }
 
 #[test]
-fn slow_backup_keeps_payloads_readable_after_log_release() {
+fn slow_backup_keeps_payloads_readable_after_log_compaction() {
     const JOBS: u8 = 24;
     let flags =
         ["--slots", "0", "--log-keep", "1MiB", "--segment", "4MiB", "--snapshot-at", "28MiB"];

@@ -44,7 +44,7 @@ fn replace_works_through_every_submit_interface() {
 }
 
 #[test]
-fn partial_id_finds_a_job_but_cancel_needs_a_safe_match() {
+fn partial_id_finds_a_job_but_cancel_needs_the_last_8_digits() {
     let cluster = two_waiting("parts of ids");
     for typed in ["E5F6", "0192f3a0-7c6e", &format!("{ONE}\r")] {
         assert_eq!(cluster.json(&["get", typed])["id"], ONE);
@@ -116,7 +116,7 @@ fn list_and_top_show_the_command_of_each_job() {
 }
 
 #[test]
-fn split_character_is_intact_in_json() {
+fn utf8_character_split_across_chunks_is_intact_in_json() {
     let cluster = Cluster::start("half a letter", 1, &[]);
     // The job prints the second byte only after the reader has received the first part.
     let line = r#"mkfifo go; raftq submit --chdir . -- sh -c 'printf "x\303"; cat go; printf "\251"' | raftq logs -f --json - |
