@@ -13,7 +13,9 @@ pub(crate) use async_std::task::sleep;
 use async_std::task::{self, JoinHandle};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-pub(crate) use pool::{BlockingTask, Pool};
+#[cfg(any(feature = "server", test))]
+pub(crate) use pool::BlockingTask;
+pub(crate) use pool::Pool;
 
 /// Runs reads of the queue and file operations.
 #[cfg(any(feature = "server", test))]
