@@ -161,8 +161,12 @@ impl Results {
         self.spares.values().copied()
     }
 
+    pub(in crate::queue) fn has_spares(&self) -> bool {
+        !self.spares.is_empty()
+    }
+
     pub(in crate::queue) fn first_spare_of(&self, array: JobId) -> Option<JobId> {
-        oldest_job_for_key(&self.array_spares, array)
+        self.has_spares().then(|| oldest_job_for_key(&self.array_spares, array))?
     }
 
     /// Returns whether a spare finished before `job`.

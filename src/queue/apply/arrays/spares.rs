@@ -50,7 +50,7 @@ impl Machine {
     /// Returns a spare that has outlived its array, or whose space is needed.
     pub(in crate::queue::apply) fn excess_spare(&self) -> Option<JobId> {
         let results = self.indexes.results();
-        let oldest = results.spares().next()?;
+        let oldest = results.has_spares().then(|| results.spares().next())??;
         if let Some(array) = self.relations.first_array_with_orphans() {
             return results.first_spare_of(array);
         }
