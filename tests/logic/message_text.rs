@@ -35,7 +35,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("cli/worker/commands.rs", "\"the worker\""),
     // Not messages: user agents, markers, keys, a line of /proc, and the patterns for secrets.
     ("compat/old_clients.rs", "AGENT"),
-    ("sim/cluster/operator.rs", "node.out"),
+    ("sim/cluster/operator.rs", "node.down_reason"),
     ("worker/guard/process_mark.rs", "LIMIT"),
     ("_core/_selftest.py", "hex of bytes"),
     ("_core/_worker.py", "END_OF_HEARTBEATS"),

@@ -142,10 +142,10 @@ const AUTH_SCHEMES: &str = "api apikey basic bot digest key negotiate ntlm oauth
 const NAME_SCHEMES: &str = "abfs abfss az clickhouse hdfs mariadb mongodb mssql mysql oci \
     postgres postgresql rsync smb snowflake trino wasb wasbs";
 
-/// The longest run of letters that is taken for a word.
+/// The longest run of letters that is considered a word.
 const WORD_BYTES_MAX: usize = 16;
 
-/// A shorter text is not taken for a password merely because it has a digit.
+/// A shorter text is not considered a password merely because it has a digit.
 const PASSWORD_BYTES_MIN: usize = 6;
 
 /// These look like the user in `user:password@host`.
