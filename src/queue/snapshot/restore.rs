@@ -185,9 +185,7 @@ impl Restore {
             RETAINED => {
                 let (machine, List::<(JobId, JobId)>(group)) =
                     (machine_mut(&mut self.machine)?, decode(record)?);
-                group
-                    .into_iter()
-                    .try_for_each(|(reader, id)| machine.restore_retaining_reader(reader, id))
+                group.into_iter().try_for_each(|(reader, id)| machine.restore_retained(reader, id))
             }
             TRAILER => self.restore_trailer(&decode(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),

@@ -70,11 +70,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn restore_retaining_reader(
-        &mut self,
-        reader: JobId,
-        id: JobId,
-    ) -> Result<(), ImageError> {
+    pub(super) fn restore_retained(&mut self, reader: JobId, id: JobId) -> Result<(), ImageError> {
         let may_be_retained = |job: &Arc<Job>| {
             let may_be_spare = self.level >= Level::ARRAY_RESULTS && job.batch().is_some();
             job.retaining_reader_id().is_none()
