@@ -75,7 +75,7 @@ class Broadcaster:
         self._sender: threading.Thread | None = None
         self._listeners: dict[str, set[Listener]] = {}  # of each queue that a thread follows
 
-    def publish(self, queue: str, envelope: Envelope, is_housekeeping: bool) -> None:
+    def publish(self, queue: str, envelope: Envelope, is_housekeeping: bool = False) -> None:
         if queue == REPLIES and (token := self._cluster.settings.token):
             envelope = {**envelope, "body": _masked(envelope["body"], token)}
         messages: Iterable[bytes]

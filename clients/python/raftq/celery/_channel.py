@@ -405,7 +405,7 @@ class Channel(StdChannel):  # type: ignore[misc]
             delivery.finish(Report(error=f"not a kombu message: {error!r}", final=True))
             return False
         message.properties[_retries.ATTEMPT] = {**attempt, "can_postpone": job._can_postpone}
-        message.delivery_info["redelivered"] = delivery.redeliveries > 0
+        message.delivery_info["redelivered"] = delivery.is_redelivered
         if _retries.stored_delay_ms(envelope) > _history.SKEW_MS:
             message.headers["eta"] = None  # The cluster decides, as after `raftq run-now`.
         if REVOKED in job.meta:

@@ -31,6 +31,7 @@ def restore(delivery: Delivery) -> None:
     if retry:
         delivery.payload = retry["value"]
         delivery.redeliveries = max(0, delivery.job.attempt - retry["attempt"] - 1)
+        delivery.is_redelivered = delivery.redeliveries > 0
     if started and started["version"] > (retry["version"] if retry else 0):
         delivery.is_orphan = _is_lost_since(delivery, started["version"])
     elif retry and (delay := _delay_ms(retry)) > SKEW_MS:
@@ -76,7 +77,7 @@ class StartRecorder:
         """Precedes a task that could take the worker with it. Releases an ended attempt."""
         job, client = delivery.job, delivery.cluster.worker_client
         try:
-            if delivery.redeliveries:  # Otherwise the cluster would take it for prefetched.
+            if delivery.is_redelivered:  # Otherwise the cluster would take it for prefetched.
                 client.progress(job.id, job.fence, 0, "started", START_WAIT_S)
             if with_cursor:
                 _save_started(delivery, START_WAIT_S)

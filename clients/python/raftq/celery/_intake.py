@@ -32,6 +32,7 @@ class Delivery:
         self._lease_s = job._lease_ms / 1000
         # The message to deliver, and how many earlier attempts may have delivered it.
         self.payload, self.redeliveries = job.payload, job.attempt - 1
+        self.is_redelivered = self.redeliveries > 0
         # Whether a lost worker had already acknowledged and started the task.
         self.is_orphan = False
         # Its progress: kombu has the message, Celery has called the pool, the task may be running.
