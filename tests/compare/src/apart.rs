@@ -8,9 +8,9 @@ use tokio::task::JoinHandle;
 use crate::load::{Failure, Res, Sink, System};
 
 /// Independent clients of one system, one per caller.
-pub struct PerCaller<S>(Vec<S>);
+pub struct Apart<S>(Vec<S>);
 
-impl<S: System> PerCaller<S> {
+impl<S: System> Apart<S> {
     pub async fn connect(count: usize, connect: impl AsyncFn() -> Res<S>) -> Res<Self> {
         let mut clients = Vec::new();
         for _ in 0..count.max(1) {
@@ -20,7 +20,7 @@ impl<S: System> PerCaller<S> {
     }
 }
 
-impl<S: System> System for PerCaller<S> {
+impl<S: System> System for Apart<S> {
     async fn submit(&self, slot: usize, number: u64, body: Bytes) -> Result<(), Failure> {
         self.0[slot % self.0.len()].submit(slot, number, body).await
     }

@@ -55,7 +55,7 @@ impl Latencies {
 
 /// Cumulative CPU seconds at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct CpuReading {
+pub struct Reading {
     at: Instant,
     own: f64,
     servers: f64,
@@ -64,26 +64,26 @@ pub struct CpuReading {
 
 /// CPU time used between two readings.
 #[derive(Clone, Copy, Debug)]
-pub struct CpuUsage {
+pub struct Used {
     secs: f64,
     own: f64,
     servers: f64,
     machine: f64,
 }
 
-impl CpuReading {
+impl Reading {
     /// Reads the CPU time of this process, the servers and the whole machine.
     pub fn take(pids: &[u32]) -> Self {
         Self {
             at: Instant::now(),
-            own: process_cpu_secs("self"),
-            servers: pids.iter().map(|pid| process_cpu_secs(&pid.to_string())).sum(),
-            machine: machine_cpu_secs(),
+            own: spent_by("self"),
+            servers: pids.iter().map(|pid| spent_by(&pid.to_string())).sum(),
+            machine: spent_by_all(),
         }
     }
 
-    pub fn since(&self, earlier: &Self) -> CpuUsage {
-        CpuUsage {
+    pub fn since(&self, earlier: &Self) -> Used {
+        Used {
             secs: (self.at - earlier.at).as_secs_f64().max(f64::MIN_POSITIVE),
             own: self.own - earlier.own,
             servers: self.servers - earlier.servers,
@@ -92,7 +92,7 @@ impl CpuReading {
     }
 }
 
-impl CpuUsage {
+impl Used {
     pub fn json(&self, jobs: u64) -> Value {
         json!({
             "secs": self.secs, "jobs": jobs, "jobs_per_s": jobs as f64 / self.secs,
@@ -109,7 +109,7 @@ fn ticks_per_s() -> f64 {
 }
 
 /// Returns the CPU seconds of a process, or 0 if it has exited.
-fn process_cpu_secs(process: &str) -> f64 {
+fn spent_by(process: &str) -> f64 {
     let text = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // The process name may contain any character and ends at the last parenthesis.
     let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -118,7 +118,7 @@ fn process_cpu_secs(process: &str) -> f64 {
 }
 
 /// Returns the busy and stolen seconds of all cores.
-fn machine_cpu_secs() -> f64 {
+fn spent_by_all() -> f64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     let first = text.lines().next().unwrap_or_default();
     let ticks: Vec<f64> =

@@ -16,7 +16,7 @@ use crate::load::{Failure, Res, Sink, System};
 const REQUESTS_MAX: usize = 1024;
 
 /// Callers that are waiting for a response, in request order.
-type PendingCallers = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
+type Owed = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
 
 type Request = (Bytes, oneshot::Sender<()>);
 
@@ -32,7 +32,7 @@ impl Floor {
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        let owed = PendingCallers::default();
+        let owed = Owed::default();
         tokio::spawn(read(reader, Arc::clone(&owed)));
         tokio::spawn(write(writer, inbox, owed));
         Ok(Self { requests })
@@ -45,7 +45,7 @@ impl Floor {
     }
 }
 
-async fn write(mut writer: OwnedWriteHalf, mut inbox: mpsc::Receiver<Request>, owed: PendingCallers) {
+async fn write(mut writer: OwnedWriteHalf, mut inbox: mpsc::Receiver<Request>, owed: Owed) {
     let (mut some, mut out) = (Vec::new(), BytesMut::new());
     while inbox.recv_many(&mut some, REQUESTS_MAX).await > 0 {
         out.clear();
@@ -64,7 +64,7 @@ async fn write(mut writer: OwnedWriteHalf, mut inbox: mpsc::Receiver<Request>, o
     owed.lock().unwrap_or_else(PoisonError::into_inner).clear();
 }
 
-async fn read(mut reader: OwnedReadHalf, owed: PendingCallers) {
+async fn read(mut reader: OwnedReadHalf, owed: Owed) {
     let mut answers = vec![0; 64 << 10];
     while let Ok(count @ 1..) = reader.read(&mut answers).await {
         let mut owed = owed.lock().unwrap_or_else(PoisonError::into_inner);

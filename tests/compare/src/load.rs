@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::figures::{Latencies, CpuReading, CpuUsage, now_ns};
+use crate::figures::{Latencies, Reading, Used, now_ns};
 
 pub type Res<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -24,7 +24,7 @@ pub const WORKERS: usize = 4;
 pub const SLOTS: usize = 64;
 
 /// Maximum number of jobs that are submitted but not completed.
-const UNFINISHED_MAX: usize = 512;
+const ON_THEIR_WAY_MAX: usize = 512;
 
 /// Number of submitting callers in the cycle cell.
 const CYCLE_CALLERS: usize = 128;
@@ -48,7 +48,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(30);
 const FAILED_PAUSE: Duration = Duration::from_millis(5);
 
 /// How long to wait for requests that are still in flight at the end.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
+const PATIENCE: Duration = Duration::from_secs(15);
 
 const SHOWN_MAX: u64 = 3;
 
@@ -224,11 +224,11 @@ pub async fn submits<S: System>(system: Arc<S>, load: &Load) -> Res<Value> {
     let (used, refused) = window(&shared, &shared.counts, load).await;
     shared.stop.store(true, Relaxed);
     let requests = shared.done.load(Relaxed);
-    let end = Instant::now() + DRAIN_TIMEOUT;
+    let end = Instant::now() + PATIENCE;
     for caller in callers {
         // A request that is still stuck after the deadline is not counted.
         if timeout(end.saturating_duration_since(Instant::now()), caller).await.is_err() {
-            eprintln!("a request was still under way {DRAIN_TIMEOUT:?} after the end");
+            eprintln!("a request was still under way {PATIENCE:?} after the end");
         }
     }
     if requests == 0 {
@@ -256,7 +256,7 @@ impl Sink {
             counts: AtomicBool::new(false),
             completed: AtomicU64::new(0),
             arrived: AtomicU64::new(0),
-            room: Semaphore::new(UNFINISHED_MAX),
+            room: Semaphore::new(ON_THEIR_WAY_MAX),
             latencies: Latencies::default(),
         })
     }
@@ -281,14 +281,14 @@ impl Sink {
 
 /// Warms up, then sets `counts` during the measurement. Returns the CPU time used and the number of
 /// rejections.
-async fn window<S: System>(shared: &Shared<S>, counts: &AtomicBool, load: &Load) -> (CpuUsage, u64) {
+async fn window<S: System>(shared: &Shared<S>, counts: &AtomicBool, load: &Load) -> (Used, u64) {
     sleep(load.warm_up).await;
     let refused = shared.refused_so_far().await;
-    let before = CpuReading::take(&load.pids);
+    let before = Reading::take(&load.pids);
     counts.store(true, Relaxed);
     sleep(load.time).await;
     counts.store(false, Relaxed);
-    let used = CpuReading::take(&load.pids).since(&before);
+    let used = Reading::take(&load.pids).since(&before);
     (used, shared.refused_so_far().await.saturating_sub(refused))
 }
 
@@ -346,11 +346,11 @@ pub async fn latency<S: System>(system: Arc<S>, load: &Load) -> Res<Value> {
     let mut callers = Vec::new();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / RATE as u32);
     let warm_ups = RATE * load.warm_up.as_secs();
-    let mut before = CpuReading::take(&load.pids);
+    let mut before = Reading::take(&load.pids);
     for number in 0..warm_ups + RATE * load.time.as_secs() {
         ticks.tick().await;
         if number == warm_ups {
-            before = CpuReading::take(&load.pids);
+            before = Reading::take(&load.pids);
         }
         let (shared, is_counted) = (Arc::clone(&shared), number >= warm_ups);
         callers.push(S::spawn(async move {
@@ -361,11 +361,11 @@ pub async fn latency<S: System>(system: Arc<S>, load: &Load) -> Res<Value> {
             }
         }));
     }
-    let used = CpuReading::take(&load.pids).since(&before);
-    let end = Instant::now() + DRAIN_TIMEOUT;
+    let used = Reading::take(&load.pids).since(&before);
+    let end = Instant::now() + PATIENCE;
     for caller in callers {
         if timeout(end.saturating_duration_since(Instant::now()), caller).await.is_err() {
-            return Err(format!("a submit was not answered {DRAIN_TIMEOUT:?} after the end").into());
+            return Err(format!("a submit was not answered {PATIENCE:?} after the end").into());
         }
     }
     let jobs = shared.done.load(Relaxed);

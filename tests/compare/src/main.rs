@@ -16,7 +16,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::apart::PerCaller;
+use crate::apart::Apart;
 use crate::load::{Load, Res, System};
 
 const USAGE: &str = "\
@@ -113,23 +113,23 @@ async fn drive(cell: &str, system: &str, options: &Options) -> Res<Value> {
         return match system {
             "raftq" => {
                 let connect = async || raftq::Raftq::new(to, sends_tasks);
-                measure(PerCaller::connect(apart, connect).await, cell, &load).await
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             "etcd" => {
                 let connect = async || within(etcd::Etcd::connect(to, 1)).await;
-                measure(PerCaller::connect(apart, connect).await, cell, &load).await
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             "rabbitmq" => {
                 let connect = async || within(rabbit::Rabbit::connect(to, 1)).await;
-                measure(PerCaller::connect(apart, connect).await, cell, &load).await
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             "nats" => {
                 let connect = async || within(nats::Nats::connect(to, 1)).await;
-                measure(PerCaller::connect(apart, connect).await, cell, &load).await
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             "floor" => {
                 let connect = async || within(floor::Floor::connect(to)).await;
-                measure(PerCaller::connect(apart, connect).await, cell, &load).await
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             other => Err(format!("no such system: {other}\n{USAGE}").into()),
         };
