@@ -65,7 +65,8 @@ def main() -> int:
                     yield "it worked in 0.5.0: correct `works_in_0_5_0`"
                 return
             for side, pair in (("publisher", (old, new)), ("consumer", (new, old))):
-                if not case.allows(seen := run(case, pair[0], pair[1], len(expected))[1]):
+                _, seen = run(case, pair[0], pair[1], len(expected))
+                if not case.allows(seen, is_old_consumer=pair[1] is old):
                     yield f"raftq delivers {seen} with a {side} of 0.5.0"
 
         found = list(pool.map(lambda case: [f"{case}: {it}" for it in problems(case)], CASES))

@@ -57,6 +57,7 @@ UNROUTABLE = {"delivery_info": {"exchange": None, "routing_key": ""}}
 INCOMPLETE_MESSAGES_MAX = 256
 # Has the properties of a large reply that follows, since Celery waits for only a second.
 ANNOUNCES = "announces"
+NO_POSITION = "a new consumer may get earlier broadcasts, since reading the log's position failed"
 
 Listener = Callable[[Envelope], None]
 
@@ -73,7 +74,8 @@ class Broadcaster:
         self._events: collections.deque[bytes] = collections.deque()
         self._event_bytes = 0
         self._sender: threading.Thread | None = None
-        self._listeners: dict[str, set[Listener]] = {}  # of each queue that a thread follows
+        # For each queue that a thread follows, the first log index of each listener.
+        self._listeners: dict[str, dict[Listener, int]] = {}
 
     def publish(self, queue: str, envelope: Envelope, is_housekeeping: bool = False) -> None:
         if queue == REPLIES and (token := self._cluster.settings.token):
@@ -150,22 +152,32 @@ class Broadcaster:
 
     def subscribe(self, queue: str, listener: Listener) -> None:
         """Calls the listener, from another thread, with every message from now on."""
-        with self._lock:
-            if queue in self._listeners:
-                self._listeners[queue].add(listener)
-                return
+        if self._join(queue, listener):
+            return
         position = _now(self._cluster.client)
         # A token that may not read the queue has to fail here, and not in the background.
         self._cluster.client.call(WATCH, {"queue": queue})
         with self._lock:
             if queue not in self._listeners:
-                self._listeners[queue] = set()
+                self._listeners[queue] = {}
                 in_background(self._follow, queue, position)
-            self._listeners[queue].add(listener)
+            self._listeners[queue][listener] = position["index"]
+
+    def _join(self, queue: str, listener: Listener) -> bool:
+        """Adds a listener to a running thread, which may not have read the earlier messages yet."""
+        if queue not in self._listeners:
+            return False
+        position = None
+        if queue != REPLIES:  # Celery subscribes for each command, and matches replies by ticket.
+            position = self._cluster.try_to(lambda cluster: _now(cluster.client), NO_POSITION)
+        with self._lock:
+            if queue in self._listeners:
+                self._listeners[queue][listener] = position["index"] if position else 0
+            return queue in self._listeners
 
     def unsubscribe(self, queue: str, listener: Listener) -> None:
         with self._lock:
-            self._listeners.get(queue, set()).discard(listener)
+            self._listeners.get(queue, {}).pop(listener, None)
 
     def _follow(self, queue: str, position: dict[str, int]) -> None:
         with self._cluster.new_client() as client:
@@ -174,9 +186,10 @@ class Broadcaster:
                 try:
                     for envelope in feed.poll():
                         with self._lock:
-                            listeners = list(self._listeners[queue])
-                        for listener in listeners:
-                            listener(envelope)
+                            listeners = list(self._listeners[queue].items())
+                        for listener, first_index in listeners:
+                            if feed.index >= first_index:
+                                listener(envelope)
                     time.sleep(WATCH_PAUSE_S)
                 except Exception as error:  # The thread must outlive any one failure.
                     _warn(f"celery feed {queue}", f"cannot read queue {queue}: {error}")
@@ -236,6 +249,11 @@ class _Feed:
         self._commit_index = 0  # as last seen
         self._polls_until = 0.0
         self._parts: dict[str, dict[int, str]] = {}  # by message and start
+
+    @property
+    def index(self) -> int:
+        """The log index of the message that `poll` has just yielded."""
+        return self._position["index"]
 
     def poll(self) -> Iterator[Envelope]:
         before, page = self._position, self._watch()

@@ -126,7 +126,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         # A Celery worker replaces these.
         self.slots_for: Callable[[int], int] = int
         self.discards_revoked: Callable[[str], bool] = lambda _task: False
-        self.settle: Callable[[Delivery, Callable[[], None]], None] = lambda _, action: action()
+        self.settle: Callable[[Delivery, Callable[[], Any]], None] = lambda _, action: action()
 
     @property
     def closed(self) -> bool:
@@ -414,9 +414,9 @@ class Channel(StdChannel):  # type: ignore[misc]
                 return False
             revoked.add(message.headers["id"])
         delivery.is_delivered = True
-        if no_ack:
-            delivery.finish(Report())
-        else:
+        if not no_ack:
             self.deliveries[tag] = delivery
+        elif not delivery.finish(Report()):  # Another thread has just requeued it.
+            return False
         callback(message)
         return True

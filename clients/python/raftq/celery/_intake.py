@@ -54,9 +54,11 @@ class Delivery:
             self.has_begun = not self.is_settled
             return self.has_begun
 
-    def finish(self, report: Report) -> None:
-        if self._claim():
+    def finish(self, report: Report) -> bool:
+        """Returns whether this report is the first."""
+        if is_first := self._claim():
             self._send(report)
+        return is_first
 
     def finish_later(self, decide: Callable[[], Report]) -> None:
         """Like `finish`, for a report that takes a request to work out."""

@@ -241,7 +241,8 @@ class Execution:
             if self._is_shut_down:
                 return delivery.release()
             if output := VERDICTS.get(self._verdict):
-                return delivery.finish(Report(output))
+                delivery.finish(Report(output))
+                return
         is_crash = isinstance(error, (exceptions.WorkerLostError, exceptions.TimeLimitExceeded))
         uses_attempt = is_crash or not delivery.job._can_postpone
         if self._wants_requeue and uses_attempt and not delivery.job.retries_left:

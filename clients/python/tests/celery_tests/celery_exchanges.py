@@ -53,9 +53,11 @@ class Case(NamedTuple):
     def on_raftq(self) -> list[int]:
         return [] if self.is_lost() else self.on_redis()
 
-    def allows(self, seen: list[int]) -> bool:
-        """A consumer may also get the latest broadcasts, if its process was already listening."""
-        return seen == MESSAGES if self.on_raftq() else seen == sorted(set(seen))
+    def allows(self, seen: list[int], is_old_consumer: bool = False) -> bool:
+        """A consumer of 0.5.0 may get earlier broadcasts, if its process was already listening."""
+        if is_old_consumer and not self.on_raftq():
+            return seen == sorted(set(seen))
+        return seen == self.on_raftq()
 
     def works_in_0_5_0(self) -> bool:
         if self.type == "fanout" or not self.consumes_first:

@@ -8,6 +8,7 @@ import itertools
 import json
 import os
 import sys
+import threading
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
@@ -31,6 +32,11 @@ def unique(prefix: str) -> str:
 
 def value(result: Any, **options: object) -> Any:
     return result.get(timeout=DEADLINE_S, interval=0.02, **options)
+
+
+def own_lines(logs: Any) -> list[str]:
+    """Omits the warnings of threads that have outlived an earlier test's cluster."""
+    return [it.getMessage() for it in logs.records if it.thread == threading.get_ident()]
 
 
 class Shop(support.Cluster):

@@ -2,6 +2,7 @@
 
 import os
 import random
+import threading
 import time
 import unittest
 import uuid
@@ -15,10 +16,10 @@ from celery.exceptions import Reject
 from celery.utils.collections import LimitedSet
 from celery.worker.state import Persistent
 from celery_exchanges import CASES, drain, import_released, listen, run, unpack_released
-from celery_support import DEADLINE_S, Shop, unique, until, value
+from celery_support import DEADLINE_S, Shop, own_lines, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import MessageTooLarge, _broadcasts, _cluster, _requests, _routing
+from raftq.celery import MessageTooLarge, _broadcasts, _channel, _cluster, _requests, _routing
 
 TRANSPORT = "raftq.celery:Transport"
 SEED, SAMPLE = 1, 24
@@ -71,8 +72,8 @@ class Exchanges(Case):
 
         with self.assertLogs("raftq", "WARNING") as logs, ThreadPoolExecutor(12) as pool:
             results = list(pool.map(lambda it: run(*it, len(it[0].on_raftq())), trials))
-        for (case, *_), (queue, seen) in zip(trials, results):
-            self.assertTrue(case.allows(seen), (case, seen))
+        for (case, _, consumer), (queue, seen) in zip(trials, results):
+            self.assertTrue(case.allows(seen, consumer is old), (case, seen))
             self.assertTrue(not case.is_lost() or queue in str(logs.output), case)
 
     def test_each_queue_of_an_exchange_gets_each_message_once(self):
@@ -92,6 +93,40 @@ class Exchanges(Case):
         for first, bodies in enumerate(lists, 1):
             expected = [[number, mode] for number in range(first, 5) for mode in (1, 2)]
             self.assertEqual(sorted(drain(reading, bodies, len(expected))), expected)
+
+    def test_consumer_gets_no_earlier_broadcast_from_a_lagging_feed(self):
+        reading, read = self.connect(), _broadcasts._Feed._payload
+
+        def read_late(*args):
+            has_joined.wait(DEADLINE_S)
+            return read(*args)
+
+        for kind, suffix in (("topic", ""), ("fanout", ""), ("fanout", ".pidbox")):
+            exchange, has_joined = kombu.Exchange(unique("x") + suffix, kind), threading.Event()
+            lists = []
+            with mock.patch.object(_broadcasts._Feed, "_payload", read_late):
+                for body in ("before", "after"):
+                    queue = kombu.Queue(unique("q"), exchange, "#", auto_delete=True)
+                    lists.append(listen(reading, queue, True))
+                    publish(self.connect(), exchange, "a", {body: 1}, delivery_mode=1)
+                has_joined.set()
+            self.assertEqual(drain(reading, lists[0], 2), [{"before": 1}, {"after": 1}])
+            self.assertEqual(drain(reading, lists[1], 1), [{"after": 1}])
+
+    def test_message_that_is_requeued_while_it_is_decoded_arrives_once(self):
+        reading, queue, decode = self.connect(), kombu.Queue(unique("q")), _channel.to_message
+        bodies, released = listen(reading, queue, True), []
+
+        def release_once(envelope, channel, tag):
+            if not released:
+                released.extend(it.release() for it in channel.jobs.deliveries())
+            return decode(envelope, channel, tag)
+
+        publish(self.connect(), None, queue.name, 1)
+        with mock.patch.object(_channel, "to_message", release_once):
+            drain(reading, bodies, 1)
+        publish(self.connect(), None, queue.name, 2)
+        self.assertEqual((drain(reading, bodies, 2), len(released)), ([1, 2], 1))
 
     def test_implied_binding_is_not_displaced(self):
         for transport, is_temporary in ((self.old, True), (TRANSPORT, True), (TRANSPORT, False)):
@@ -129,7 +164,7 @@ class Exchanges(Case):
         with mock.patch.object(_routing, "DECLARED_MAX", 1), self.assertLogs("raftq") as logs:
             first.declare()
             second.declare()
-        self.assertEqual([second.name in line for line in logs.output], [True])
+        self.assertEqual([second.name in line for line in own_lines(logs)], [True])
         first.delete()
         publish(self.connect(), exchange, "k", 1)
         self.assertEqual(first.queue_declare(passive=True).message_count, 0)
@@ -247,11 +282,17 @@ class Degraded(Case):
         for queue in (durable, temporary, polled):
             publish(self.connect(), None, queue.name, queue.name)
         shop.cli("cluster", "limits", "--resident-max", "1MiB")
-        with Client(shop.addrs, 1) as client, self.assertRaises(_core.RaftqError) as caught:
-            for _ in range(100):
-                client.submit_batch([{"payload": b"", "queue": "backlog"}] * 500)
+
+        def fill():
+            """A stall can give another error, because the timeout is short."""
+            client.submit_batch([{"payload": b"", "queue": "backlog"}] * 500)
+            try:
                 client.submit(payload=b"", queue="backlog")
-        self.assertEqual(caught.exception.code, _core.RESOURCE_EXHAUSTED)
+            except _core.RaftqError as error:
+                return error.code == _core.RESOURCE_EXHAUSTED
+
+        with Client(shop.addrs, 1) as client:
+            until(fill, "the cluster is full")
         with self.assertLogs("raftq", "WARNING"):
             reading = self.connect()
             lists = listen(reading, durable, False), listen(reading, temporary, True)
@@ -270,7 +311,22 @@ class Degraded(Case):
             for number in range(10):
                 producer.publish(number, "a", delivery_mode=1)
                 kombu.Queue(unique("q"), exchange, "#", auto_delete=True)(writing).declare()
-        self.assertEqual((len(broadcaster._events), reads.call_count, len(logs.output)), (10, 2, 2))
+        self.assertEqual((len(broadcaster._events), reads.call_count), (10, 2))
+        self.assertEqual(len(own_lines(logs)), 2)
+
+    def test_further_consumer_of_broadcasts_starts_during_an_outage(self):
+        exchange, reading = kombu.Exchange("orders", "topic"), self.connect()
+        bodies, broadcaster = [], reading.transport.broadcaster
+        for listener in (bool, bodies.append):
+            self.addCleanup(broadcaster.unsubscribe, _broadcasts.EVENTS, listener)
+        broadcaster.subscribe(_broadcasts.EVENTS, bool)
+        self.shop.kill()
+        with self.assertLogs("raftq", "WARNING") as logs:
+            broadcaster.subscribe(_broadcasts.EVENTS, bodies.append)
+        self.assertIn(_broadcasts.NO_POSITION, str(own_lines(logs)))
+        self.shop.start_nodes()
+        publish(reading, exchange, "a", 1, delivery_mode=1)
+        until(lambda: bodies, "the broadcast")
 
     def test_failed_copy_spares_the_other_routes(self):
         exchange, reading = kombu.Exchange("orders", "topic"), self.connect(self.old)

@@ -15,7 +15,7 @@ import kombu
 from celery import group
 from celery.exceptions import ImproperlyConfigured
 from celery.utils import worker_direct
-from celery_support import DEADLINE_S, Shop, support, unique, until, value
+from celery_support import DEADLINE_S, Shop, own_lines, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
 from raftq.celery import _bootstep, _broadcasts, _cluster, _consumer
@@ -281,7 +281,7 @@ class Separate(unittest.TestCase):
             kombu.Queue("temporary", exchange, auto_delete=True)(connection).declare()
             kombu.Queue("direct", kombu.Exchange("other"))(connection).declare()
             kombu.Queue("billing", exchange)(connection).declare()
-        (line,) = logs.output
+        (line,) = own_lines(logs)
         self.assertIn("queue billing is not durable", line)
 
     def test_rpc_result_backend(self):
