@@ -36,6 +36,8 @@ from ._errors import JobCancelled as JobCancelled
 from ._errors import JobFailed as JobFailed
 from ._errors import ResultTimeout as ResultTimeout
 from ._errors import RetryAfter as RetryAfter
+from ._errors import Suspended as Suspended
+from ._errors import WaitTimeout as WaitTimeout
 from ._job._steps import Cursor as Cursor
 from ._options import Duration as Duration
 from ._options import Resources as Resources

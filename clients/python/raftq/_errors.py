@@ -38,6 +38,17 @@ class AttemptEnded(Exception):
         return "the attempt has ended, so it runs and saves no further step"
 
 
+class Suspended(BaseException):
+    """Unwinds a task whose job now sleeps or waits. Catching it does not prevent the wait."""
+
+    def __str__(self) -> str:
+        return "the job is waiting, and will start again from the top"
+
+
+class WaitTimeout(_core.Final):
+    """A signal did not arrive in time. Unless the task catches this, its job fails at once."""
+
+
 class WorkerStopping(BaseException):
     """Never raised. Programs written for 0.4.0 may import it."""
 

@@ -7,9 +7,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from ._cluster._checkpoints import Write, check_totals
-from ._core import FINAL, Map
+from ._cluster._signals import Wait, has_outcome
+from ._core import FINAL, Final, Map
 from ._core._phrases import _is_consequence
 from ._errors import AttemptEnded
+from ._memory_signals import MemorySignals
 
 # The cluster describes no more stages of a workflow.
 STAGES_MAX = 500
@@ -30,6 +32,7 @@ class MemoryJob:
     exception: BaseException | None = None
     checkpoints: dict[str, Map] = field(default_factory=dict)
     finish_order: int = 0
+    signals: MemorySignals = field(default_factory=MemorySignals)
 
     @property
     def status(self) -> str:
@@ -49,14 +52,14 @@ class MemoryStore:
 
     def __init__(self, job: MemoryJob, lock: threading.RLock, now_ms: Callable[[], int]) -> None:
         self._job, self._lock, self._now_ms = job, lock, now_ms
-        self._attempt, self.is_new = job.state["attempt"], not job.checkpoints
+        self._attempt, self.is_new = job.state["attempt"], not self.read()
 
     def is_withdrawn(self) -> bool:
         return self._job.status == "cancelled" or self._job.state["attempt"] != self._attempt
 
     def read(self) -> list[Map]:
         with self._lock:
-            return list(self._job.checkpoints.values())
+            return [*self._job.checkpoints.values(), *self._job.signals.listed()]
 
     def write(self, write: Write) -> None:
         job = self._job
@@ -68,6 +71,18 @@ class MemoryStore:
             if write.is_progress:
                 job.checkpoints[write.name] = saved
                 job.failures = job.postponements = 0
+                job.signals.note_save()
+
+    def wait(self, wait: Wait) -> Map:
+        job = self._job
+        with self._lock:
+            if self.is_withdrawn():
+                raise AttemptEnded
+            if job.request.get("at_most_once"):
+                raise Final(f"cannot wait for {wait.name!r}, because the job has at_most_once")
+            if has_outcome(signal := job.signals.wait(wait, self._now_ms())):
+                job.failures = job.postponements = 0
+            return signal
 
 
 def workflow_of(origin: MemoryJob) -> Map:

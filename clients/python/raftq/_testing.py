@@ -38,6 +38,7 @@ from ._running._attempt import (
     conclude,
     copy_of,
     find_task,
+    is_waiting,
     limit_delay,
     read_inputs,
     relay,
@@ -75,8 +76,8 @@ class SubmittedJob:
 class MemoryQueue:
     """Runs jobs one at a time in the calling thread. `App.testing` creates it.
 
-    It applies priorities, delays, retries, unique keys, cancellation, steps and workflows. It does
-    not apply timeouts, leases, tags or queue rules, and it runs process tasks in this process.
+    It applies priorities, delays, retries, unique keys, cancellation, steps, waits and workflows.
+    It does not apply timeouts, leases, tags or queue rules, and runs process tasks in this process.
     """
 
     def __init__(self, app: App, resources: Map | None = None) -> None:
@@ -116,6 +117,7 @@ class MemoryQueue:
     def run(self, duration: Duration | None = None, *, check: bool = True) -> None:
         """Runs jobs until none is left, skipping delays, or until `duration` has passed.
 
+        Without a duration, every open wait times out. `run(0)` stops at the first sleep or wait.
         With `check`, it then raises JobFailed if a job failed during this call.
         """
         self._run_checked(duration, check, self._loop)
@@ -173,6 +175,7 @@ class MemoryQueue:
                     self._schedule(job, self._held_until_ms[job.group])
                 else:
                     job.state.update(status="running", progress=None, started_ms=self._now_ms)
+                    job.state["wait"] = None
                     return job
             return None
 
@@ -211,7 +214,10 @@ class MemoryQueue:
         with self._lock:
             if not store.is_withdrawn():
                 job.state.update(stdout=outcome.result, stderr=log.contents())
-                self._record(job, outcome)
+                if context._waiting_for and is_waiting(context, outcome):
+                    self._suspend(job, context._waiting_for)
+                else:
+                    self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
             raise job.exception
 
@@ -268,11 +274,16 @@ class MemoryQueue:
         job.state["attempt"] += 1
         self._schedule(job, self._now_ms + delay_ms)
 
+    def _suspend(self, job: MemoryJob, name: str) -> None:
+        wait = job.signals.unanswered(name, self._now_ms)
+        job.state.update(status="pending", attempt=job.state["attempt"] + 1, wait=wait)
+        self._schedule(job, wait["until_ms"] if wait else self._now_ms)
+
     def _schedule(self, job: MemoryJob, due_ms: int) -> None:
         heapq.heappush(self._delayed, (due_ms, job.number, job))
 
     def _finish(self, job: MemoryJob, status: str, error: str | None) -> None:
-        job.state.update(status=status, error=error, finished_ms=self._now_ms)
+        job.state.update(status=status, error=error, finished_ms=self._now_ms, wait=None)
         finished = [job]
         while finished:
             job = finished.pop()
@@ -407,7 +418,19 @@ class MemoryQueue:
             self._keys[job.request["queue"], job.request["unique"]] = job
         if restart:
             job.checkpoints.clear()
+        job.signals.prepare_retry(restart)
         return {}
+
+    def send(self, job_id: bytes, name: str, value: bytes) -> Map:
+        with self._lock:
+            job = self._find(job_id)
+            is_duplicate = job.signals.send(name, value, job.status, self._now_ms)
+            if (wait := job.state.get("wait")) and wait["name"] == name:
+                job.state["wait"] = None
+                self._delayed.remove((wait["until_ms"], job.number, job))
+                heapq.heapify(self._delayed)
+                self._schedule(job, self._now_ms)
+            return {"status": job.status, "duplicate": is_duplicate}
 
     def checkpoints(self, job_id: bytes) -> list[Map]:
         with self._lock:

@@ -460,6 +460,25 @@ class Results(unittest.TestCase):
                     self.assertEqual(seen, [expected])
                     self.assertEqual((result.attempts, result.errors[-1].exception_class), expected)
 
+    def test_a_sleep_does_not_finish_the_task(self):
+        seen = []
+
+        def receive(task_result, **_):
+            seen.append((task_result.status, task_result.errors))
+
+        signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
+        for task in (shop.nap, shop.nap_async):
+            with self.subTest(task.name), shop.app.testing() as jobs:
+                seen.clear()
+                result = task.enqueue()
+                jobs.run("1h")
+                result.refresh()
+                self.assertEqual((seen, result.status, result.errors), ([], "READY", []))
+                jobs.run()
+                self.assertEqual(seen, [("SUCCESSFUL", [])])
+                self.assertEqual(finished(result).return_value, "rested")
+
     def test_a_failing_receiver_does_not_change_the_outcome(self):
         def receive(**_):
             raise KeyError

@@ -1,27 +1,29 @@
-"""Runs the recipes of docs/steps.md for a job that sleeps, and for one that waits for approval."""
+"""The recipes of the 0.5.0 manual, for sleeping and for an approval, keep working."""
 
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import unittest
 from typing import Any
 
-from support import TESTS, Cluster, until
+from support import Cluster, until
 
-PAGE = (TESTS.parents[2] / "docs/steps.md").read_text()
 DAY_S = 86_400
 
-
-def scripts(heading: str) -> list[str]:
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-
-
-(SLEEP,) = scripts("Sleeping")
-REQUEST, DECISIONS = scripts("Waiting for approval")
-APPROVE, REJECT = DECISIONS.splitlines()
+SLEEP = """raftq submit -- sh -ec '
+    due=$(raftq step due -- date -d "3 days" +%s)
+    left=$((due - $(date +%s)))
+    if [ "$left" -gt 0 ]; then
+        raftq retry-after "${left}s"
+        exit 1
+    fi
+    echo "sending the reminder"'
+"""
+REQUEST = """RELEASE=$(raftq batch open --after-failed fail --ttl 2d -- echo deploying)
+raftq submit --in-batch $RELEASE -- echo building
+"""
+APPROVE, REJECT = "raftq batch close $RELEASE", "raftq cancel $RELEASE"
 
 
 class Recipes(unittest.TestCase):

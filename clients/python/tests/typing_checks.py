@@ -50,6 +50,8 @@ async def accepted() -> None:
     assert_type(await job.acursor("d", ""), raftq.Cursor[str])
     last: raftq.Cursor[str | None] = job.cursor("e", None)
     await last.asave("a")
+    assert_type(job.wait_for("f", bool, timeout="3d"), bool)
+    assert_type(await job.await_for("g", list[int], timeout=60), list[int])
     raise raftq.RetryAfter("1m", hold_group=True)
 
 
@@ -67,4 +69,5 @@ def rejected() -> None:
     app.task(retrys=3)  # type: ignore[call-overload]
     raftq.current().step("a", length, 1)  # type: ignore[arg-type]
     raftq.current().cursor("b", 0).save("1")  # type: ignore[arg-type]
+    raftq.current().wait_for("c", bool)  # type: ignore[call-overload]
     raftq.Ap()  # type: ignore[attr-defined]

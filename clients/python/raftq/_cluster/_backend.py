@@ -97,7 +97,8 @@ class Backend(Protocol):
 
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]: ...
 
-    def get(self, job_id: bytes) -> Map: ...
+    def get(self, job_id: bytes) -> Map:
+        """Returns a job, with the sleep or wait that holds it as `wait`."""
 
     def failed_member(self, callback: bytes) -> bytes | None:
         """Returns a job of a batch that has failed or was cancelled."""
@@ -112,6 +113,8 @@ class Backend(Protocol):
         """Retries jobs as one operation, and returns `{}` or the error for each."""
 
     def checkpoints(self, job_id: bytes) -> list[Map]: ...
+
+    def send(self, job_id: bytes, name: str, value: bytes) -> Map: ...
 
     def workflow(self, job_id: bytes) -> Map: ...
 
@@ -319,7 +322,8 @@ class Cluster:
             log.error("cannot cancel the incomplete workflow of job %s: %s", ids[0].hex(), error)
 
     def get(self, job_id: bytes) -> Map:
-        return self.client.get(job_id)
+        job = self.client._get_job({"id": job_id, "record": True})
+        return {**job, "wait": (job.get("record") or {}).get("wait")}
 
     def failed_member(self, callback: bytes) -> bytes | None:
         for status in ("failed", "cancelled"):
@@ -343,6 +347,9 @@ class Cluster:
 
     def checkpoints(self, job_id: bytes) -> list[Map]:
         return self.client.checkpoints(job_id)
+
+    def send(self, job_id: bytes, name: str, value: bytes) -> Map:
+        return self.client.send(job_id, name, value, json=True)
 
     def workflow(self, job_id: bytes) -> Map:
         return self.client.workflow(job_id)

@@ -28,7 +28,9 @@ from .._core import (
     _warn,
     clock,
 )
+from .._core._base import _WAIT_FOR_SIGNAL
 from .._errors import AttemptEnded
+from ._signals import KIND, Wait
 
 Kind = Literal["step", "cursor"]
 
@@ -84,14 +86,14 @@ def checkpoint_of(saved: Map) -> Checkpoint:
     )
 
 
-def check_name(name: object) -> None:
+def check_name(name: object, of: str = "a step or cursor", error: type[Exception] = Final) -> None:
     if (
         not isinstance(name, str)
         or _INVALID_IN_NAME.search(name)
         or not 1 <= len(name.encode()) <= NAME_BYTES_MAX
     ):
-        raise Final(
-            f"invalid name {name!r} of a step or cursor: expected a string of 1 to "
+        raise error(
+            f"invalid name {name!r} of {of}: expected a string of 1 to "
             f"{NAME_BYTES_MAX} bytes without control characters"
         )
 
@@ -116,9 +118,13 @@ class Store(Protocol):
     def is_new(self) -> bool:
         """Whether the job is known to have had no checkpoints when the attempt started."""
 
-    def read(self) -> list[Map]: ...
+    def read(self) -> list[Map]:
+        """Returns the checkpoints, and then the signals."""
 
     def write(self, write: Write) -> None: ...
+
+    def wait(self, wait: Wait) -> Map:
+        """Returns the signal's state at once. Unless that is an outcome, the attempt is sealed."""
 
 
 class NoStore:
@@ -131,6 +137,12 @@ class NoStore:
 
     def write(self, write: Write) -> None:
         pass
+
+    def wait(self, wait: Wait) -> Map:
+        raise Final(
+            f"cannot wait for {wait.name!r}, because the task was called as a function: submit it, "
+            "in a test inside `app.testing()`"
+        )
 
 
 def check_totals(saved: Mapping[str, Map], write: Write) -> None:
@@ -154,7 +166,16 @@ class ClusterStore:
 
     def read(self) -> list[Map]:
         body = {"id": self._job.id, "fence": self._job.fence}
-        return list(self._call(READ_CHECKPOINTS, body)["checkpoints"])
+        saved = self._call(READ_CHECKPOINTS, body)
+        return [*saved["checkpoints"], *({**it, "kind": KIND} for it in saved.get("signals", ()))]
+
+    def wait(self, wait: Wait) -> Map:
+        job = self._job
+        # `call` is constant, because the attempt detects a repeated name itself.
+        body = {"job": job.id, "fence": job.fence, "call": 1, **wait._asdict()}
+        signal = self._call(_WAIT_FOR_SIGNAL, body)
+        job.retries_left = job.retries  # With an open wait, no failure is the last one either.
+        return signal
 
     def write(self, write: Write) -> None:
         job = self._job
@@ -194,5 +215,5 @@ class ClusterStore:
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
             timeout = min(2 * timeout, longest)
-            if kind == WRITE_CHECKPOINT:  # A task notices a shutdown's abort only between tries.
+            if kind != READ_CHECKPOINTS:  # A task notices a shutdown's abort only between tries.
                 timeout = min(timeout, max(FIRST_TIMEOUT_S, worker._stop_at - clock()))

@@ -24,7 +24,7 @@ from ._base import (
     Refused, Rejected, Result, SETTLE_SECONDS, SOON_SECONDS, STAGE_JOBS, SUBMIT_BATCH, SUBMIT_JOB, TRY_SECONDS,
     UNAUTHENTICATED, UNAVAILABLE, WAIT_JOBS, WAIT_JOBS_MAX, WAIT_ROUND_MS, WAIT_SLICE_MS, WHY_JOB, WORKER_PAUSE_MAX,
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
-    GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS,
+    GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS, _SEND_SIGNAL,
     POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
     _WORKER_KINDS, clock, log)
 from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
@@ -301,8 +301,11 @@ class Client:
 
     def get(self, job_id: bytes) -> Map:
         """One job, with `stdout` and `stderr` beside `output`; Refused with NOT_FOUND if nobody knows it."""
+        return self._get_job({"id": job_id})
+
+    def _get_job(self, body: Map) -> Map:
         try:
-            return with_streams(self.call(GET_JOB, {"id": job_id}))
+            return with_streams(self.call(GET_JOB, body))
         except RaftqError as error:
             token, address = os.environ.get("RAFTQ_JOB_TOKEN"), os.environ.get("RAFTQ_JOB_ADDR")
             if error.code not in (UNAUTHENTICATED, PERMISSION_DENIED) or not token or not address:
@@ -312,7 +315,7 @@ class Client:
         try:
             connection = Connection(address, deadline, self.cluster, token)
             with connection.socket:
-                return with_streams(connection.request(GET_JOB, {"id": job_id}, deadline))
+                return with_streams(connection.request(GET_JOB, body, deadline))
         except OSError as error:
             raise RaftqError(f"{address}: {error}", UNAVAILABLE, "UNAVAILABLE") from error
 
@@ -496,6 +499,17 @@ class Client:
     def checkpoints(self, job_id: bytes) -> List[Map]:
         """A job's saved steps and cursors, in the order of their first saves. Needs level 8."""
         return self.call(READ_CHECKPOINTS, {"id": job_id})["checkpoints"]
+
+    def send(self, job_id: bytes, name: str, value: Union[bytes, str] = b"", json: bool = False) -> Map:
+        """Sends a signal, which the job keeps until it waits for that name. Needs level 11. A task needs JSON. A command
+        gets the value as it is or, with `json`, the text of a JSON string.
+
+        Returns the job's `status`, and `duplicate` if it already had this value. Refused with ALREADY_EXISTS if it has
+        another, and with FAILED_PRECONDITION if it is too late."""
+        if not isinstance(value, (bytes, str)):
+            raise TypeError(f"invalid value of signal {name!r}: expected bytes or str, got {type(value).__name__}")
+        data = value.encode() if isinstance(value, str) else value
+        return self.call(_SEND_SIGNAL, {"id": job_id, "name": name, "value": data, "json": json})
 
     def workflow(self, job_id: bytes) -> Map:
         """A summary of the jobs that prerequisites and batches connect to this one. Needs level 8."""

@@ -7,12 +7,14 @@ import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from .._cluster._checkpoints import NoStore, Store
 from .._core import KILL_AFTER_MS
+from .._options import Duration
 from .._values._signature import arguments_of
 from ._steps import Cursor, Ledger
+from ._waits import WaitCall
 
 if TYPE_CHECKING:
     import asyncio
@@ -86,6 +88,8 @@ class Context:
     """Tells the worker whether to wait for the attempt when the grace period has ended."""
     _keep_outcome: Callable[[], object] = field(default=bool, repr=False, compare=False)
     """Tells the worker that the task has ended, and that only its steps are running."""
+    _waiting_for: str | None = field(default=None, repr=False, compare=False)
+    """The open wait. It seals the attempt: no step starts, and the task's result is discarded."""
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -156,6 +160,45 @@ class Context:
     async def acursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
         """Like `cursor`, without blocking the event loop."""
         return await self._ledger.scope.abort_once(self._ledger.acursor(name, initial, hint))
+
+    def sleep(self, name: str, duration: Duration) -> None:
+        """Suspends the job, which then holds no slot. It starts again from the top, and this call
+        returns. A signal with this name ends the sleep early. See `wait_for`."""
+        WaitCall(self._ledger, name, duration, is_sleep=True).run()
+
+    async def asleep(self, name: str, duration: Duration) -> None:
+        """Like `sleep`, without blocking the event loop."""
+        ledger = self._ledger
+        await ledger.scope.abort_once(WaitCall(ledger, name, duration, is_sleep=True).arun())
+
+    @overload
+    def wait_for(self, name: str, hint: type[T], *, timeout: Duration) -> T: ...
+    @overload
+    def wait_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any: ...
+    def wait_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any:
+        """Returns the value of a signal, which `JobHandle.send` may have sent at any earlier time.
+        Raises WaitTimeout if none comes within `timeout` of the job's first call, and Final if the
+        value does not match `hint`. Needs level 11.
+
+        Until then, the job holds no slot, and afterwards it starts again from the top. To end the
+        attempt, this waits for the running steps and raises Suspended, a BaseException. `finally`
+        runs, and an open transaction rolls back. If the task catches the exception, no further
+        step starts, and its result is discarded.
+
+        Each name can be used once. A job cannot wait inside a step, for two things at the same
+        time, or with `at_most_once`.
+        """
+        return WaitCall(self._ledger, name, timeout, hint).run()
+
+    @overload
+    async def await_for(self, name: str, hint: type[T], *, timeout: Duration) -> T: ...
+    @overload
+    async def await_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any: ...
+    async def await_for(self, name: str, hint: Any = Any, *, timeout: Duration) -> Any:
+        """Like `wait_for`, without blocking the event loop. Cancelling the call, as
+        `asyncio.wait_for` does, does not end the wait."""
+        ledger = self._ledger
+        return await ledger.scope.abort_once(WaitCall(ledger, name, timeout, hint).arun())
 
     @property
     def _ledger(self) -> Ledger:

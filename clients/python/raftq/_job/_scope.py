@@ -8,9 +8,9 @@ import threading
 import time
 from collections.abc import Awaitable, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from .._errors import AttemptEnded
+from .._errors import AttemptEnded, Suspended
 from ._event_loop import CANCEL_CHECK_S
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ _current: ContextVar[Run | None] = ContextVar("raftq.step", default=None)
 
 
 class Run:
-    """One call of a step's function together with its save, or one save of a cursor."""
+    """One call of a step's function together with its save, or one request of a cursor or wait."""
 
     def __init__(self, parent: Run | None, has_context: bool, is_step: bool = True) -> None:
         self.parent, self.has_context, self.is_step = parent, has_context, is_step
@@ -58,19 +58,45 @@ class Scope:
         self._is_closed = False
         self._has_held_step = False
 
+    @property
+    def open_wait(self) -> str | None:
+        return self._context._waiting_for
+
     def is_abandoned(self) -> bool:
         """Whether the caller is in a step that the attempt no longer waits for."""
         run = _current.get()
         return run is not None and run.is_abandoned
 
     def check(self) -> Run | None:
-        """Raises AttemptEnded if no step may start. Returns the step that the caller is in."""
+        """Raises AttemptEnded or Suspended if no step may start. Returns the caller's step."""
         context = self._context
         with self._lock:
             parent = self._enclosing()
             if self._is_closed or context._is_cancelled() or context._has_returned and not parent:
                 raise AttemptEnded
+            if context._waiting_for and not parent:
+                self.suspend()
             return parent
+
+    def suspend(self) -> NoReturn:
+        """Unwinds a sealed attempt after its running steps, which an earlier exception could
+        cancel. A coroutine must not block, so `abort_once` waits for it."""
+        if not asyncio._get_running_loop():
+            self._wait_for_steps()
+        raise Suspended
+
+    async def await_steps(self) -> None:
+        while self._delays_suspension():
+            await asyncio.sleep(CANCEL_CHECK_S)
+
+    def _wait_for_steps(self) -> None:
+        with self._lock:
+            while self._delays_suspension():
+                self._changed.wait(CANCEL_CHECK_S)
+
+    def _delays_suspension(self) -> bool:
+        with self._lock:
+            return self._has_steps() and not self._is_closed and not self._context._is_cancelled()
 
     def start_step(self) -> Run:
         """Admits a step. After the grace period, one that is not nested waits for the abort,
@@ -92,7 +118,11 @@ class Scope:
         """Lets the task's cancellation replace AttemptEnded, or it would interrupt the cleanup."""
         try:
             return await call
-        except AttemptEnded:
+        except (AttemptEnded, Suspended) as error:
+            if isinstance(error, Suspended):
+                await self.await_steps()
+                if not self._context._is_cancelled():
+                    raise
             for _ in range(0 if self._context._has_returned else CANCEL_CHECKS):
                 await asyncio.sleep(CANCEL_CHECK_S)
             raise
@@ -103,6 +133,8 @@ class Scope:
             if self._is_closed or not run and self._context._has_returned and not self._enclosing():
                 raise AttemptEnded
             if not run:
+                if self._context._waiting_for and not self._enclosing():
+                    self.suspend()
                 self._runs.append(run := Run(None, has_context=False, is_step=False))
             run.is_saving = True
             self._changed.notify_all()
@@ -121,6 +153,8 @@ class Scope:
         """Gives the steps that outlive the task `kill_after` to finish, and waits for all saves.
         Returns the number of steps that are still running."""
         context = self._context
+        if context._waiting_for:
+            self._wait_for_steps()
         deadline = time.monotonic() + context._kill_after
         has_ended_in_grace = not context._is_stopping()
         if self._has_calls() and not self._is_closed:

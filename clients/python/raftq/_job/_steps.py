@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._cluster._checkpoints import Kind, Write, check_name
+from .._cluster._signals import KIND, Wait, has_outcome
 from .._core import RETRY_AFTERS_MAX, Final, Map
 from .._core._phrases import _STEP_FAILED
 from .._errors import AttemptEnded
@@ -45,6 +46,8 @@ class Ledger:
         # One thread, so that coroutines get their results in the order of the saves.
         self.sender = Threads(1)
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
+        self.signals: dict[str, Map] = {}  # as `read` has found them
+        self.wait_calls: dict[str, object] = {}  # the running and returned sleeps and waits
         self._used: set[str] = set()  # the cursors, and the running and returned steps
         # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
         self._results: dict[str, _Result] = {}
@@ -109,7 +112,9 @@ class Ledger:
         with self._loading:
             if self._saved is None:
                 context = self._context
-                saved = context._store.read()
+                stored = context._store.read()
+                self.signals = {it["name"]: it for it in stored if it["kind"] == KIND}
+                saved = [it for it in stored if it["kind"] != KIND]
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
                     context._can_postpone = not context._at_most_once
@@ -127,11 +132,26 @@ class Ledger:
             await asyncio.shield(read)
 
     def write(self, write: Write) -> None:
-        context = self._context
-        context._store.write(write)
+        self._context._store.write(write)
         if write.is_progress:
-            context.retries_left, context._forgiven = context._retries, context.attempt - 1
-            context._can_postpone = not context._at_most_once
+            self._note_progress()
+
+    def wait(self, wait: Wait) -> Map:
+        if has_outcome(signal := self._context._store.wait(wait)):
+            self._note_progress()
+        else:
+            self._context._waiting_for = wait.name
+        return signal
+
+    def keep_error(self, error: BaseException) -> None:
+        """Lets an error decide the attempt's outcome, although the task may not raise it."""
+        with self._lock:
+            self._context._late_errors += (error,)
+
+    def _note_progress(self) -> None:
+        context = self._context
+        context.retries_left, context._forgiven = context._retries, context.attempt - 1
+        context._can_postpone = not context._at_most_once
 
     def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
         """Ends a run with a save in another thread, which no cancellation can prevent."""
@@ -241,9 +261,9 @@ class Ledger:
         """Ends a run, and keeps its error if the task can no longer receive it. The error of an
         abandoned step may only be a result of its cancellation."""
         context = self._context
-        if context._has_returned and not run.parent and not run.is_abandoned:
-            with self._lock:
-                context._late_errors += (error,)
+        is_late = context._has_returned or context._waiting_for
+        if is_late and not run.parent and not run.is_abandoned:
+            self.keep_error(error)
         self.scope.end(run)
 
 
@@ -298,9 +318,11 @@ class Cursor(Generic[T]):
 
     async def asave(self, value: T) -> None:
         """Like `save`, without blocking the event loop."""
-        data, scope = self._codec.encode(value), self._ledger.scope
-        saved = self._ledger.save_later(scope.start_save(), lambda: self._save(data))
-        await scope.abort_once(asyncio.wrap_future(saved))
+        await self._ledger.scope.abort_once(self._asave(self._codec.encode(value)))
+
+    async def _asave(self, data: bytes) -> None:
+        run = self._ledger.scope.start_save()
+        await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

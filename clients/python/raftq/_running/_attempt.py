@@ -34,7 +34,7 @@ from .._core._phrases import (
     _is_consequence,
     _without_awaited_version,
 )
-from .._errors import AttemptEnded
+from .._errors import AttemptEnded, Suspended
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
 from .._job._steps import failed_step_line
@@ -56,7 +56,7 @@ _GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 _ABORTS = (asyncio.CancelledError, AttemptEnded)
 
 # These say that a step was stopped or postponed, whatever `retry_on` lists.
-_NEVER_FINAL = (*_ABORTS, RetryAfter)
+_NEVER_FINAL = (*_ABORTS, RetryAfter, Suspended)
 
 
 class Outcome(NamedTuple):
@@ -167,16 +167,13 @@ def run_attempt(
         with hooks.around(context) if hooks else _NO_HOOKS:
             args, kwargs = _arguments(task, context, previous)
             try:
-                value = task.function(*args, **kwargs)
-                if isinstance(value, CoroutineType):
-                    value = loop.run(_as_main_task(value, context), context._is_cancelled)
-            except _ABORTS as error:
-                if reason := context._timeout_error():
-                    raise TimeoutError(reason) from error
-                raise
-            finally:
-                if os.getpid() == pid:
-                    context._end_steps()
+                value = _call(task, context, loop, args, kwargs)
+            except BaseException as error:
+                if not context._waiting_for or os.getpid() != pid:
+                    raise
+                return _suspend(task, context, error), None
+            if context._waiting_for:
+                return _suspend(task, context, None), None
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
             result = _encode_result(task, value)
@@ -184,6 +181,9 @@ def run_attempt(
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
             raise
+        if context._waiting_for and error_despite_wait(task, context, error) is None:
+            log.warning("%s, job %s: a hook failed: %s", task.name, context.id, error_text(error))
+            return _suspend(task, context, error), None
         if context._late_errors:
             error = decisive_error(task, context, error)
         if isinstance(error, _ABORTS) and context._is_stopping() and context._is_cancelled():
@@ -198,6 +198,51 @@ def run_attempt(
         if count := context._steps_left_running:
             message = "%s, job %s: giving up on %d steps that did not finish within kill_after"
             log.warning(message, context.task, context.id, count)
+
+
+def _call(
+    task: BaseTask[..., Any], context: Context, loop: EventLoop, args: Sequence[object], kwargs: Map
+) -> object:
+    """Calls the task's function, and waits for the steps that outlive it."""
+    pid = os.getpid()
+    try:
+        value = task.function(*args, **kwargs)
+        if isinstance(value, CoroutineType):
+            return loop.run(_as_main_task(value, context), context._is_cancelled)
+        return value
+    except _ABORTS as error:
+        if reason := context._timeout_error():
+            raise TimeoutError(reason) from error
+        raise
+    finally:
+        if os.getpid() == pid:
+            context._end_steps()
+
+
+def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException | None) -> Outcome:
+    """Returns the outcome of a sealed attempt: a plain failure, which the cluster turns into the
+    wait. Any exception of the task's own is only kept in the job's log."""
+    if (error := error_despite_wait(task, context, raised)) is not None:
+        raise error
+    outcome = Outcome(error=f"waiting for {context._waiting_for!r}")
+    if raised is not None:
+        if not all(isinstance(leaf, _NEVER_FINAL) for leaf in _leaves(raised)):
+            outcome = outcome._replace(traceback=_traceback(raised))
+        release(raised)
+    return outcome
+
+
+def error_despite_wait(
+    task: BaseTask[..., Any], context: Context, raised: BaseException | None
+) -> BaseException | None:
+    """Returns what fails a sealed attempt: the final error of a step, or the misuse of a wait."""
+    of_steps = [] if raised is None else filter(failed_step_line, _leaves(raised))
+    return _first_final(task, (*context._late_errors, *of_steps))
+
+
+def is_waiting(context: Context, outcome: Outcome) -> bool:
+    """Also true if the task's process has died, or the attempt has timed out, since the wait."""
+    return context._waiting_for is not None and not outcome.final
 
 
 async def _as_main_task(coroutine: Awaitable[Any], context: Context) -> Any:
@@ -216,13 +261,18 @@ def decisive_error(
 ) -> BaseException:
     """Returns the task's exception, unless only a step that outlasted the task had a final one.
     A retry would run that step again."""
-    for error in (raised, *context._late_errors):
+    final = _first_final(task, (raised, *context._late_errors))
+    return raised if final is None else final
+
+
+def _first_final(task: BaseTask[..., Any], errors: Iterable[BaseException]) -> BaseException | None:
+    for error in errors:
         for leaf in _leaves(error):
             if isinstance(leaf, _NEVER_FINAL):
                 continue
             if isinstance(leaf, Final) or task._is_final(leaf, error):
                 return error
-    return raised
+    return None
 
 
 def release(error: BaseException) -> None:
@@ -325,7 +375,10 @@ def conclude(
     in_test: bool = False,
 ) -> None:
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
-    if reason := context._timeout_error():  # `Worker` logs it, even if the task never returns.
+    reason = context._timeout_error()
+    if is_waiting(context, outcome):
+        ended = AttemptOutcome("retrying", waiting_for=context._waiting_for)
+    elif reason:  # `Worker` logs it, even if the task never returns.
         ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
     elif context._is_cancelled():
         ended = AttemptOutcome("interrupted", error=outcome.error)
@@ -336,7 +389,7 @@ def conclude(
         ended = AttemptOutcome("completed", json.loads(outcome.result))
     else:
         return
-    if outcome.error is not None and not reason and not in_test:
+    if ended.error is not None and not reason and not in_test:
         _log_failure(context, outcome, error, ended.status == "failed")
     with activated(context):
         for hook in app._after_hooks:

@@ -9,14 +9,18 @@ from collections import deque
 from collections.abc import Callable
 from concurrent import futures
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, Union
 
 from .._cluster._checkpoints import Write
+from .._cluster._signals import Wait
 from .._core import Final, Map
 from .._errors import AttemptEnded
 from .._job._context import Context
 from .._job._event_loop import CANCEL_CHECK_S
 from ._logs import TAIL_BYTES
+
+# None is a read.
+Request = Union[Write, Wait, None]
 
 # A result, and the exception that replaces it.
 Response = tuple[Any, "BaseException | None"]
@@ -50,7 +54,7 @@ class Link:
         self._connection, self.is_new = connection, is_new
         self._pid = os.getpid()
         self._sending, self._exchanging = threading.RLock(), threading.Lock()
-        self._requests: deque[tuple[Write | None, list[Response], threading.Lock]] = deque()
+        self._requests: deque[tuple[Request, list[Response], threading.Lock]] = deque()
         self._is_closed = False
 
     def log(self, text: str) -> None:
@@ -72,6 +76,9 @@ class Link:
     def write(self, write: Write) -> None:
         self._call(write)
 
+    def wait(self, wait: Wait) -> Map:
+        return dict(self._call(wait))
+
     def close(self) -> None:
         """Waits for the requests that their callers have given up."""
         self._exchange_all()
@@ -84,7 +91,7 @@ class Link:
                 if not self._is_closed:
                     self._connection.send((kind, value))
 
-    def _call(self, request: Write | None) -> Any:
+    def _call(self, request: Request) -> Any:
         if os.getpid() != self._pid:
             raise Final("a process that a task has forked cannot use steps and cursors")
         # In the main thread, a signal handler's exception could leave the response in the pipe. It
@@ -110,7 +117,7 @@ class Link:
                     responses.append((None, error))
                 answered.release()
 
-    def _exchange(self, request: Write | None) -> Response:
+    def _exchange(self, request: Request) -> Response:
         if self._is_closed:
             raise AttemptEnded
         self._send("checkpoint", request)
@@ -119,15 +126,22 @@ class Link:
         return response
 
 
-def respond(context: Context, request: Write | None, check: Callable[[], None]) -> Response:
+def respond(context: Context, request: Request, check: Callable[[], None]) -> Response:
     """Serves a request in the worker. Meanwhile it calls `check`, which may raise."""
-    if request and request.kind == "step" and context._is_cancelled():
+    if isinstance(request, Write) and request.kind == "step" and context._is_cancelled():
         check()  # The process has not received the abort yet.
         return None, AttemptEnded()
     ledger = context._ledger
-    future = ledger.sender.submit(
-        lambda: ledger.write(request) if request else list(ledger.read().values())
-    )
+
+    def serve() -> object:
+        if request is None:
+            return [*ledger.read().values(), *ledger.signals.values()]
+        if isinstance(request, Wait):
+            return ledger.wait(request)
+        ledger.write(request)
+        return None
+
+    future = ledger.sender.submit(serve)
     while not futures.wait([future], CANCEL_CHECK_S).done:
         check()
     check()  # The process must have its notices before it starts another step.

@@ -34,6 +34,7 @@ from ._attempt import (
     conclude,
     declined,
     find_task,
+    is_waiting,
     limit_delay,
     read_inputs,
     relay,
@@ -187,7 +188,9 @@ class TaskWorker:
                 f"{job.keep_output}: submit it with --keep-output 1MiB",
                 final=True,
             )
-        if outcome.error is not None:
+        if is_waiting(context, outcome):
+            job_log.write(outcome.traceback)
+        elif outcome.error is not None:
             job_log.write(outcome.traceback or outcome.error + "\n")
         if outcome.error is not None or self._app._after_hooks:
             conclude(self._app, context, outcome, error)

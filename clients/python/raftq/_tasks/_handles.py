@@ -23,6 +23,7 @@ from .._cluster._workflow_info import (
 from .._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
 from .._core._phrases import _failed_prerequisite, _is_consequence
 from .._errors import JobCancelled, JobFailed, ResultTimeout
+from .._job._waits import encode_signal
 from .._meta import visible
 from .._options import Duration, delay_ms
 from .._values._signature import arguments_of
@@ -70,6 +71,10 @@ class JobInfo:
     finished_at: datetime | None = None
     cause: str | None = None
     """The kind of `error`, such as `timeout` or `worker_lost`. A task's exception is `error`."""
+    owner: str | None = None
+    """Who submitted a command, if the cluster records owners."""
+    waiting_for: str | None = None
+    """The name of the sleep or signal that a pending job waits for."""
 
 
 def _time(ms: int | None) -> datetime | None:
@@ -79,7 +84,8 @@ def _time(ms: int | None) -> datetime | None:
 def _info(job: Map) -> JobInfo:
     options, progress = job.get("options") or {}, job.get("progress")
     meta = options.get("meta") or {}
-    past = job.get("past") if job["status"] != "completed" else None
+    wait = job.get("wait")
+    past = job.get("past") if job["status"] != "completed" and not wait else None
     return JobInfo(
         id=job["id"].hex(),
         task=meta.get("task"),
@@ -95,7 +101,9 @@ def _info(job: Map) -> JobInfo:
         submitted_at=_time(job.get("created_ms")),
         started_at=_time(job.get("started_ms")),
         finished_at=_time(job.get("finished_ms")),
-        cause=cause_of(job),
+        cause=None if wait else cause_of(job),
+        owner=(options.get("setup") or {}).get("owner"),
+        waiting_for=wait["name"] if wait else None,
     )
 
 
@@ -225,8 +233,8 @@ class JobHandle(Generic[R]):
     def retry(self, *, restart: bool = False) -> bool:
         """Runs a failed or cancelled job again. Returns False if there was nothing to retry.
 
-        Saved steps and cursors are kept, unless `restart` is set. Raises Refused if the job would
-        wait for a failed or cancelled input: use `retry_workflow` for such a job.
+        Steps, cursors and signals are kept, unless `restart` is set. Raises Refused if the job
+        would wait for a failed or cancelled input: use `retry_workflow` for such a job.
         """
         self._check_task()
         backend = self._app._backend()
@@ -241,6 +249,22 @@ class JobHandle(Generic[R]):
 
     async def aretry(self, *, restart: bool = False) -> bool:
         return await self._app._backend().offload(lambda: self.retry(restart=restart))
+
+    def send(self, name: str, value: object = None, *, hint: Any = None) -> Status:
+        """Sends a signal, which the job keeps until it calls `wait_for`. Returns the job's status:
+        a failed job gets the signal only when it is retried.
+
+        Sending the same value again is harmless. Raises Refused with ALREADY_EXISTS for another
+        value, and with FAILED_PRECONDITION after the wait's timeout or if the job has completed or
+        was cancelled. A container of other than plain JSON needs a `hint`, such as `list[UUID]`.
+        """
+        data = encode_signal(name, value, hint)
+        self._check_task()
+        status: Status = self._app._backend().send(self._id, name, data)["status"]
+        return status
+
+    async def asend(self, name: str, value: object = None, *, hint: Any = None) -> Status:
+        return await self._app._backend().offload(lambda: self.send(name, value, hint=hint))
 
     def checkpoints(self) -> list[Checkpoint]:
         """Reads the job's saved steps and cursors, in the order of their first saves."""

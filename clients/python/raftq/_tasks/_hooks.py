@@ -42,6 +42,8 @@ class AttemptOutcome:
     result: Any = None
     """The result of a completed attempt, as a JSON value."""
     error: str | None = None
+    waiting_for: str | None = None
+    """The sleep or wait that has ended the attempt. The status is `retrying`, without an error."""
 
 
 class Hooks(Generic[T]):

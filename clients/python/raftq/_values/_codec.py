@@ -31,10 +31,14 @@ from ._unset import UnsetKey
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
-Mode = Literal["encode", "encode_result", "decode", "decode_set", "decode_lenient", "decode_known"]
+Mode = Literal[
+    "encode", "encode_result",
+    "decode", "decode_set", "decode_lenient", "decode_known", "decode_exact",
+]  # fmt: skip
 """`decode` rejects every unknown field. `decode_set` skips those that were unset in a model, and
 `decode_lenient` all those of a model. Results use `decode_known`, which skips those of any class,
-because a newer worker may have added them."""
+because a newer worker may have added them. Signals use `decode_exact`, which also keeps a model
+from coercing a value to a number or a boolean."""
 
 # The keys that a model may lack in each mode.
 _SKIPPED: dict[Mode, type[str]] = {
@@ -114,6 +118,9 @@ class Codec:
 
     def decode_known(self, data: object) -> Any:
         return convert_at(self._name, self._decoder("decode_known"), data)
+
+    def decode_exact(self, data: object) -> Any:
+        return convert_at(self._name, self._decoder("decode_exact"), data)
 
     def _decoder(self, mode: Mode) -> Convert:
         if mode not in self._decoders:
@@ -329,6 +336,8 @@ class _Compiler:
             codec, mode, self.has_models = PydanticType(cls), self._mode, True
             if self._encodes:
                 return _guarded(lambda value: _plain(codec.encode(value, mode == "encode")), name)
+            if mode == "decode_exact":
+                return _guarded(codec.decode_exact, name)
             return _guarded(lambda data: codec.decode(data, _SKIPPED.get(mode)), name)
         if dataclasses.is_dataclass(cls) or hasattr(cls, "_fields") or hasattr(cls, "__total__"):
             return self._records.get(cls) or self._record(cls)
@@ -441,7 +450,7 @@ class _Compiler:
 
         def convert_fields(value: Any) -> Any:
             unknown = [name for name in value if name not in fields]
-            if unknown and self._mode != "decode_known":
+            if unknown and self._mode not in ("decode_known", "decode_exact"):
                 raise UnknownField(f"{cls.__name__} has no field {unknown[0]!r}")
             if is_dict and (missing := sorted(cls.__required_keys__ - value.keys() - optional)):
                 raise Mismatch(f"{cls.__name__} needs the field {missing[0]!r}")

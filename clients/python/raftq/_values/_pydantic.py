@@ -20,6 +20,9 @@ _UNKNOWN_ERRORS = {
     "union_tag_invalid",
 }
 
+# The errors of strict mode for a value that Pydantic would otherwise coerce.
+_COERCION_ERRORS = {"bool_type", "float_type", "int_type"}
+
 
 def is_pydantic(cls: type) -> bool:
     """Whether a class is a model, or a type such as `HttpUrl`."""
@@ -34,7 +37,7 @@ class PydanticType:
     def __init__(self, cls: Any) -> None:
         self._cls = cls
         self._is_model = hasattr(cls, "model_validate_json")
-        self._validate: Callable[[str], Any]
+        self._validate: Callable[..., Any]
         if self._is_model:
             self._validate = cls.model_validate_json
         else:
@@ -73,6 +76,18 @@ class PydanticType:
                     name for name, keys in _keys(each).items() if keys & unset
                 )
         return value
+
+    def decode_exact(self, data: Any) -> Any:
+        """Strict mode alone would also reject a date that has passed through a validator."""
+        try:
+            self._validate(json.dumps(data), strict=True)
+        except ValueError as error:
+            errors: list[Any] = getattr(error, "errors", list)()
+            for each in errors:
+                if each["type"] in _COERCION_ERRORS and "[key]" not in each["loc"]:
+                    path = "".join(f".{part}" for part in each["loc"])
+                    raise Mismatch(each["msg"]).at(path) from None
+        return self.decode(data, str)
 
     def _validated(self, text: str) -> Any:
         try:

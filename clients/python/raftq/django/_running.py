@@ -19,9 +19,17 @@ from django.utils import timezone
 
 from .._cluster._backend import request_limit
 from .._core import Map, RaftqError
+from .._errors import Suspended
 from .._job._context import current
 from .._job._threads import Threads
-from .._running._attempt import _encode_result, _has_retry, _is_last, decisive_error, failure
+from .._running._attempt import (
+    _encode_result,
+    _has_retry,
+    _is_last,
+    decisive_error,
+    error_despite_wait,
+    failure,
+)
 from . import app
 from ._api import api_of
 from ._history import Attempt, earlier_attempts
@@ -95,6 +103,8 @@ class _Run:
 
     def storable(self, value: object) -> Any:
         """Returns a result as JSON. It raises now what storing it would raise after the signal."""
+        if self._job._waiting_for:  # The task has caught its suspension.
+            raise Suspended
         value = as_json(self._result.task, value)
         _encode_result(self._task, value)
         return value
@@ -120,6 +130,8 @@ class _Run:
 
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
+        if self._job._waiting_for and error_despite_wait(self._task, self._job, error) is None:
+            return False
         error = decisive_error(self._task, self._job, error)
         outcome = failure(error, self._task._is_final, _has_retry(self._job))
         if self._job._is_cancelled() or not _is_last(self._job, outcome):

@@ -208,3 +208,18 @@ def misbehave(how: str) -> Any:
         except KeyError as error:
             raise ValueError("Traceback (most recent call last):\nof another host") from error
     return {"nan": float("nan"), "large": "x" * 2**20, "keys": {1: 1, "1": 2}}[how]
+
+
+@tasks.task
+def nap() -> str:
+    try:
+        current().sleep("nap", "1d")
+    except BaseException:
+        return "caught"
+    return "rested"
+
+
+@tasks.task
+async def nap_async() -> str:
+    await current().asleep("nap", "1d")
+    return "rested"

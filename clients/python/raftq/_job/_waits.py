@@ -1,0 +1,138 @@
+"""Sleeps and waits for signals, which end an attempt unless they already have an outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import json
+from collections.abc import Iterator
+from concurrent.futures import Future
+from typing import Any
+
+from .._cluster._checkpoints import check_name
+from .._cluster._signals import TIMEOUT_MS_MAX, VALUE_BYTES_MAX, Wait, has_outcome
+from .._core import Final, Map
+from .._errors import WaitTimeout
+from .._options import Duration, delay_ms
+from .._values._codec import Codec, dumps
+from ._step_values import CODECS_MAX, hint_of_initial
+from ._steps import Ledger
+
+
+@functools.lru_cache(CODECS_MAX)
+def _codec(hint: Any) -> Codec:
+    return Codec("a signal", "value", hint)
+
+
+def encode_signal(name: str, value: object, hint: Any) -> bytes:
+    """Checks a signal for its sender. Raises TypeError or ValueError."""
+    check_name(name, "a signal", ValueError)
+    data = dumps(_codec(hint_of_initial(value) if hint is None else hint).encode(value))
+    if len(data) > VALUE_BYTES_MAX:
+        raise ValueError(
+            f"signal {name!r} has a value of {len(data)} bytes, and the limit is "
+            f"{VALUE_BYTES_MAX}: store the data elsewhere, and send a reference to it"
+        )
+    return data
+
+
+class WaitCall:
+    """One call of `sleep` or `wait_for`. A misuse is final, because a retry cannot help."""
+
+    def __init__(
+        self, ledger: Ledger, name: str, timeout: Duration, hint: Any = Any, is_sleep: bool = False
+    ) -> None:
+        check_name(name, "a sleep or wait")
+        try:
+            timeout_ms = delay_ms(f"duration of {name!r}", timeout)
+        except (TypeError, ValueError) as error:
+            raise Final(str(error)) from None
+        if timeout_ms > TIMEOUT_MS_MAX:
+            raise Final(f"invalid duration of {name!r}: expected at most ten years")
+        self._ledger, self._scope = ledger, ledger.scope
+        self._wait, self._codec = Wait(name, timeout_ms, is_sleep), _codec(hint)
+        for unsupported in self._codec.unsupported:
+            raise Final(
+                f"invalid type of signal {name!r}: JSON cannot represent {unsupported!r}. Use an "
+                "id or a dataclass, or raftq.register_type"
+            )
+
+    def run(self) -> Any:
+        self._ledger.read()
+        with self._claimed():
+            signal = self._replayed() or self._ask().result()
+            if not has_outcome(signal):
+                self._scope.suspend()
+        return self._value(signal)
+
+    async def arun(self) -> Any:
+        await self._ledger.aread()
+        with self._claimed():
+            if (signal := self._replayed()) is None:
+                response = asyncio.wrap_future(self._ask())
+                signal = await response
+            if not has_outcome(signal):
+                await self._scope.await_steps()
+                self._scope.suspend()
+        return self._value(signal)
+
+    @contextlib.contextmanager
+    def _claimed(self) -> Iterator[None]:
+        """Marks the name as used. A call that gets no outcome can be repeated."""
+        name, calls = self._wait.name, self._ledger.wait_calls
+        if self._scope.open_wait in calls and not self._replayed():
+            raise self._second_wait()
+        if self._scope.check():
+            raise Final(f"cannot wait for {name!r} inside a step: wait before or after the step")
+        if calls.setdefault(name, token := object()) is not token:
+            raise self._misuse(
+                f"the name {name!r} is used twice in this attempt: give each sleep and wait its "
+                "own name, for example with the loop's item in it"
+            )
+        try:
+            yield
+        except BaseException:
+            del calls[name]
+            raise
+
+    def _replayed(self) -> Map | None:
+        """Returns an earlier attempt's outcome. The store rejects a name of the other kind."""
+        signal = self._ledger.signals.get(self._wait.name)
+        is_same = signal and has_outcome(signal) and signal.get("sleep", False) == self._wait.sleep
+        return signal if is_same else None
+
+    def _ask(self) -> Future[Map]:
+        """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
+
+        def ask() -> Map:
+            if self._scope.open_wait not in (None, self._wait.name):
+                raise self._second_wait()
+            return self._ledger.wait(self._wait)
+
+        return self._ledger.save_later(self._scope.start_save(), ask)
+
+    def _second_wait(self) -> Final:
+        return self._misuse(
+            f"cannot wait for {self._scope.open_wait!r} and {self._wait.name!r} at the same time: "
+            "wait for one after the other, since an early signal is kept"
+        )
+
+    def _misuse(self, text: str) -> Final:
+        """Returns an error that fails the job even if another wait is open."""
+        self._ledger.keep_error(error := Final(text))
+        return error
+
+    def _value(self, signal: Map) -> Any:
+        name = self._wait.name
+        if self._wait.sleep:
+            return None
+        if signal["state"] == "timed_out":
+            raise WaitTimeout(f"the signal {name!r} did not arrive in time")
+        try:
+            return self._codec.decode_exact(json.loads(signal.get("value") or b"null"))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise Final(
+                f"the value of signal {name!r} does not match its type: {error}. To discard the "
+                "job's signals and steps, run `raftq dead retry --restart`"
+            ) from error.__cause__

@@ -1,0 +1,127 @@
+"""The tasks of test_waits.py."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+from typing import Any
+
+import raftq
+
+app = raftq.App(defaults={"retries": 0, "backoff": "1ms", "lease": "5m"})
+
+
+@dataclass
+class Approval:
+    is_granted: bool
+    day: date
+
+
+def note(word: object) -> None:
+    with open(raftq.current().arguments["path"], "a") as file:
+        file.write(f"{word}\n")
+
+
+@app.around_run
+def trace(job: raftq.Context) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        note(f"raised:{type(error).__name__}")
+        raise
+
+
+@app.after_run
+def count(job: raftq.Context, outcome: raftq.AttemptOutcome) -> None:
+    note(":".join(filter(None, [outcome.status, outcome.waiting_for, outcome.error and "error"])))
+
+
+def everywhere(*functions: Any, **options: Any) -> list[Any]:
+    return [
+        app.task(function, name=function.__name__ + suffix, process=bool(suffix), **options)
+        for function in functions
+        for suffix in ("", "_in_process")
+    ]
+
+
+def refunds(path: Path) -> Approval:
+    job = raftq.current()
+    job.step("hold", note, "held")
+    try:
+        return job.wait_for("approval", Approval, timeout="3d")
+    except Exception:
+        note("undone")
+        raise
+
+
+async def arefunds(path: Path) -> Approval:
+    job = raftq.current()
+    await job.astep("hold", asyncio.to_thread, note, "held")
+    return await job.await_for("approval", Approval, timeout="3d")
+
+
+def mails(path: Path) -> None:
+    """Continues after any exception."""
+    job = raftq.current()
+    sent = job.cursor("sent", 0)
+    for day in range(sent.value, 2):
+        with contextlib.suppress(BaseException):
+            job.sleep(f"day-{day}", "1d")
+        with contextlib.suppress(BaseException):
+            job.step(f"day-{day}", note, f"mail-{day}")
+        with contextlib.suppress(BaseException):
+            sent.save(day + 1)
+
+
+def converts(path: Path) -> None:
+    try:
+        raftq.current().sleep("nap", "1d")
+    except BaseException as error:
+        raise raftq.Final("converted") from error
+
+
+async def cancels(path: Path) -> None:
+    job = raftq.current()
+    sleep = asyncio.ensure_future(job.asleep("nap", "1d"))
+    await asyncio.sleep(0)
+    sleep.cancel()
+
+
+async def nests(path: Path) -> None:
+    """The running step starts another one after the seal, and then has an ordinary error."""
+    job = raftq.current()
+
+    async def outer() -> None:
+        while job.attempt == 1 and not job._waiting_for:
+            await asyncio.sleep(0.01)
+        await job.astep("inner", asyncio.to_thread, note, "inner")
+        if job.attempt == 1:
+            raise ConnectionError
+
+    await asyncio.gather(job.astep("outer", outer), job.asleep("nap", "1d"))
+
+
+@app.task(process=True)
+def crashes(path: Path) -> None:
+    try:
+        raftq.current().sleep("nap", "1d")
+    except raftq.Suspended:
+        os._exit(70)
+
+
+@app.task(retries=1)
+def fails_around_a_sleep(path: Path) -> None:
+    job = raftq.current()
+    if job.attempt > 1:
+        job.sleep("nap", "1d")
+    if job.attempt < 4:
+        raise ConnectionError
+
+
+REFUNDING = everywhere(refunds, arefunds)
+MAILING = everywhere(mails)
+EVADING = everywhere(converts, cancels)
+NESTING = everywhere(nests)
