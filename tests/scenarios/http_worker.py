@@ -1,4 +1,4 @@
-"""The task `steps` of the scenarios, in a worker that uses only the HTTP API."""
+"""The tasks `steps` and `waits` of the scenarios, in a worker that uses only the HTTP API."""
 
 import contextlib
 import json
@@ -32,6 +32,62 @@ def call(path, body=None):
         time.sleep(0.05)
 
 
+def record(task, event):
+    with open(f"{task['name']}.events", "a") as file:
+        file.write(f"{event}\n")
+
+
+def steps(task, path, fence, saved):
+    for name in map(str, range(task["count"])):
+        if name not in saved:
+            record(task, f"run:{name}:{fence}")
+            time.sleep(task["pause_ms"] / 1000)
+            saved[name] = json.dumps(f"{name}:{fence}")
+            call(f"{path}:save-step", {"fence": fence, "name": name, "value": saved[name]})
+    return {"output": f"[{','.join(saved.values())}]"}
+
+
+def hold(task):
+    record(task, "hold")
+    while not os.path.exists(f"{task['name']}.release"):
+        time.sleep(0.02)
+
+
+def run_actions(task, path, fence, saved):
+    values = []
+    for verb, name in (action.split(":") for action in task["actions"]):
+        if verb == "step" and name not in saved:
+            record(task, f"run:{name}")
+            call(f"{path}:save-step", {"fence": fence, "name": name, "value": "null"})
+        elif verb == "hold":
+            hold(task)
+        elif verb == "fail" and not os.path.exists(f"{task['name']}.release"):
+            return {"error": "not released"}
+        elif verb in ("sleep", "wait", "need", "catch"):
+            wait = {"name": name, "timeout_ms": task["ms"], "sleep": verb == "sleep"}
+            signal = call(f"{path}:wait-for", {"fence": fence, **wait})
+            if signal["state"] == "open" and verb == "catch":
+                hold(task)
+                return {"output": '["caught"]'}  # The cluster must discard this success.
+            if signal["state"] == "open":
+                return {"error": "waiting", "output": "started"}
+            if signal["state"] == "timed_out" and verb in ("need", "catch"):
+                return {"error": f"no signal {name}", "final": True}
+            if verb != "sleep":
+                values.append(json.loads(signal.get("value", '"timeout"')))
+    return {"output": json.dumps(values)}
+
+
+def waits(task, *attempt):
+    record(task, "start")
+    try:
+        return run_actions(task, *attempt)
+    except Rejected as error:
+        return {"error": str(error), "final": True}
+    finally:
+        record(task, "finally")
+
+
 def run(job):
     path, fence, task = f"jobs/{job['id']}", job["fence"], json.loads(job["payload"])
     with contextlib.suppress(Rejected):
@@ -39,15 +95,8 @@ def run(job):
         if job.get("has_checkpoints"):
             checkpoints = call(f"{path}/checkpoints?fence={fence}")["checkpoints"]
             saved = {each["name"]: each["value"] for each in checkpoints}
-        for name in map(str, range(task["count"])):
-            if name not in saved:
-                with open(f"{task['name']}.events", "a") as file:
-                    file.write(f"run:{name}:{fence}\n")
-                time.sleep(task["pause_ms"] / 1000)
-                saved[name] = json.dumps(f"{name}:{fence}")
-                call(f"{path}:save-step", {"fence": fence, "name": name, "value": saved[name]})
-        result = {"id": job["id"], "fence": fence, "output": f"[{','.join(saved.values())}]"}
-        call(f"{WORKER}:report", {"jobs": [result]})
+        outcome = (waits if "actions" in task else steps)(task, path, fence, saved)
+        call(f"{WORKER}:report", {"jobs": [{"id": job["id"], "fence": fence, **outcome}]})
 
 
 while True:

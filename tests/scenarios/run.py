@@ -2,6 +2,7 @@
 """Runs the worker scenarios against the Python, Node.js and Rust task libraries.
 
 The rows about the end of a grace period also run with async tasks, process tasks and commands.
+Those about waits add an HTTP worker and Python's test queue.
 
 Run it with a Python that has msgpack, after `cargo build --bins --example scenario_worker` and
 `npm ci && npm run build` in clients/node.
@@ -14,6 +15,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import waits
 from deploys import COMMAND_TABLE, TASK_TABLE
 from scenarios import TABLE
 from world import Library, World
@@ -22,12 +24,15 @@ HERE = Path(__file__).resolve().parent
 CLIENTS = HERE.parent.parent / "clients"
 
 TABLES = {
-    "python": TABLE,
-    "node": TABLE,
-    "rust": TABLE,
-    "python-async": TASK_TABLE,
-    "python-process": TASK_TABLE,
-    "shell": COMMAND_TABLE,
+    "python": TABLE | waits.TASK_TABLE,
+    "node": TABLE | waits.TASK_TABLE,
+    "rust": TABLE | waits.TASK_TABLE,
+    "python-async": TASK_TABLE | waits.TASK_TABLE,
+    "python-process": TASK_TABLE | waits.TASK_TABLE,
+    "shell": COMMAND_TABLE | waits.WORKER_TABLE,
+    "http": waits.WORKER_TABLE,
+    "python-testing": waits.TEST_QUEUE_TABLE,
+    "python-testing-async": waits.TEST_QUEUE_TABLE,
 }
 
 
@@ -44,6 +49,8 @@ def library(name: str, options: argparse.Namespace) -> Library:
     if name == "shell":
         command = [existing(options.raftq), "worker", "--commands", "--grace", "{grace}s"]
         return Library(name, command, {})
+    if name == "http":
+        return Library(name, [sys.executable, str(HERE / "http_worker.py")], {})
     if name.startswith("python"):
         command = [sys.executable, "-m", "raftq", "worker", "tasks:app", "--grace", "{grace}s"]
         path = f"{existing(options.python_package)}:{HERE}"
@@ -80,9 +87,10 @@ def main() -> int:
     add_library_options(parser)
     options = parser.parse_intermixed_args()
     binary = existing(options.raftq)
+    sys.path.insert(0, existing(options.python_package))  # The test queue runs in this process.
     runs = [
         (scenario, library(name, options))
-        for scenario in TABLE | COMMAND_TABLE
+        for scenario in TABLE | COMMAND_TABLE | waits.TASK_TABLE
         for name, table in TABLES.items()
         if scenario in table
         and any(part in f"{name}/{scenario}" for part in options.filters or [""])

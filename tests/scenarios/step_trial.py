@@ -9,7 +9,6 @@ import argparse
 import json
 import os
 import random
-import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -32,8 +31,6 @@ TRIAL_SECONDS_MAX = 900
 def interface(name, options):
     if name == "shell":
         return Library(name, [existing(options.raftq), "worker", "--commands", "--slots", "8"], {})
-    if name == "http":
-        return Library(name, [sys.executable, str(HERE / "http_worker.py")], {})
     return library(name, options)
 
 
