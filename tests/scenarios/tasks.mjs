@@ -4,7 +4,8 @@ import { appendFileSync, existsSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const { App } = createRequire(import.meta.url)(process.env.SCENARIO_NODE_PACKAGE);
+const { App, Final, WaitTimeout } =
+  createRequire(import.meta.url)(process.env.SCENARIO_NODE_PACKAGE);
 
 export const app = new App({ name: 'scenarios' });
 const isNew = process.env.SCENARIO_VERSION === 'new';
@@ -99,6 +100,62 @@ app.task('phases', async ({ name, shape, cleanup_ms: cleanupMs }, job) => {
 
 app.task('misuse', async ({ bytes }, job) => {
   for (let round = 0; round < 2; round++) await job.step('twice', () => 'x'.repeat(bytes));
+});
+
+function parseString(value) {
+  if (typeof value !== 'string') throw new TypeError('expected a string');
+  return value;
+}
+
+app.task('waits', async ({ name, actions, ms }, job) => {
+  const values = [];
+  const step = (label) => job.step(label, () => record(name, `run:${label}`));
+  const hold = async () => {
+    record(name, 'hold');
+    while (!existsSync(`${name}.release`)) await sleep(20, undefined, { signal: job.signal });
+  };
+  const need = async (label) => {
+    values.push(await job.waitFor(label, { timeout: ms, parse: parseString }));
+  };
+  let isCaught = false;
+  const verbs = {
+    step,
+    hold,
+    need,
+    fail: () => {
+      if (!existsSync(`${name}.release`)) throw new Error('not released');
+    },
+    sleep: (label) => job.sleep(label, ms),
+    wait: (label) => need(label).catch((error) => {
+      if (!(error instanceof WaitTimeout)) throw error;
+      values.push('timeout');
+    }),
+    catch: (label) => need(label).catch(async () => {
+      await hold();
+      await step('undo').catch(() => undefined);
+      isCaught = true;
+    }),
+    inside: (label) => job.step('outer', () => need(label)),
+    both: (label) => Promise.all([need(label), need('other')]),
+    beside: (label) => Promise.all([
+      job.step('slow', async () => {
+        await hold();
+        if (existsSync(`${name}.fail`)) throw new Final('slow failed');
+      }),
+      need(label),
+    ]),
+  };
+  record(name, 'start');
+  job.log('started');
+  try {
+    for (const [verb, label] of actions.map((action) => action.split(':'))) {
+      await verbs[verb](label);
+      if (isCaught) return ['caught'];
+    }
+    return values;
+  } finally {
+    record(name, 'finally');
+  }
 });
 
 // A Standard Schema, as Zod would provide.

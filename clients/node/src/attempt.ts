@@ -7,8 +7,9 @@ import { wrong } from './check.js';
 import {
   type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine,
 } from './checkpoints.js';
+import type { Duration } from './duration.js';
 import { stackTrace, summarize } from './error-text.js';
-import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
+import { Aborted, Final, RetryAfter, Suspended, messageOf } from './errors.js';
 import { around } from './hooks.js';
 import { type IfStorable, fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
@@ -19,6 +20,7 @@ import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
 import { type Ending, type StepHost, StepScope } from './step-scope.js';
+import { type WaitOptions, Waits } from './waits.js';
 
 /** The mean wait before another worker is asked, if this worker does not understand a job. */
 export const DECLINED_MS = 2000;
@@ -43,7 +45,7 @@ export interface JobContext {
   readonly task: string;
   readonly queue: string;
   readonly group: string | null;
-  /** The number of this run, from 1. Runs that ended in `RetryAfter` count too. */
+  /** The number of this run, from 1. Runs that ended in `RetryAfter` or a wait count too. */
   readonly attempt: number;
   /** No retry follows if this attempt fails. Saving a step or cursor can restore the retries. */
   readonly isLastAttempt: boolean;
@@ -52,6 +54,8 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
+  /** The name of the sleep or wait in which this attempt ends, once that is known. */
+  readonly waitingFor?: string;
   /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
@@ -71,7 +75,7 @@ export interface JobContext {
   readonly progress: (percent: number, note?: string) => void;
 }
 
-/** What a handler receives. The type is separate, so that a hand-built `JobContext` stays valid. */
+/** Adds steps and resources. It is separate, so that a hand-built `JobContext` stays valid. */
 export interface RunningJob extends JobContext {
   /** How many of its worker's slots the job has. */
   readonly slots: number;
@@ -104,11 +108,38 @@ export interface RunningJob extends JobContext {
   readonly cursor: <T>(name: string & IfStorable<T>, initial: T) => Promise<Cursor<T>>;
 }
 
-/** The part of an assignment that changes when the attempt reads or saves checkpoints. */
+/** What a handler receives. The type is separate, so that a hand-built `RunningJob` stays valid. */
+export interface DurableJob extends RunningJob {
+  /**
+   * Sleeps for up to 10 years, without holding a slot or using a retry. **The handler then starts
+   * again from the top,** so put its earlier work into steps. A signal of the same name ends the
+   * sleep early. Needs cluster level 11.
+   *
+   * Running steps finish first. The call then rejects with `Suspended`, so `catch` and `finally`
+   * blocks run, but no further step starts, and the handler's result or error is discarded. Only a
+   * running step's final error fails the job.
+   *
+   * @throws {Final} inside a step, beside another open wait, in an `atMostOnce` job, or if the name
+   * was already used in this attempt.
+   */
+  readonly sleep: (name: string, time: Duration) => Promise<void>;
+  /**
+   * Returns the value that a handle's `send()` has sent under this name. Until there is one, the
+   * job waits as in `sleep()`. `T` alone checks nothing at run time, so pass `schema` or `parse`.
+   *
+   * @throws {WaitTimeout} if no signal has arrived in time.
+   * @throws {Final} if `schema` or `parse` rejects the value.
+   */
+  readonly waitFor: <T = unknown>(name: string, options: WaitOptions<T>) => Promise<T>;
+}
+
+/** The part of an assignment that changes when the attempt uses checkpoints or waits. */
 export interface RetryBudget {
   retries_left: number;
   /** The number of attempts before the job's last progress. The cluster does not send it. */
   forgiven?: number;
+  /** A wait is open, so only a final error is a failure. The cluster does not send it. */
+  isSealed?: true;
 }
 
 /** An item of the response to `reserve`. Integers above 2^53 are strings. */
@@ -164,7 +195,7 @@ export interface Host extends StepHost {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
-  /** Called at the first use of a step or cursor. */
+  /** Called at the first use of a step, cursor or wait. */
   checkpoints(scope: StepScope): CheckpointStore;
   /** Records a change of the assignment. */
   revised?(budget: RetryBudget): void;
@@ -181,8 +212,8 @@ const globals = globalThis as Record<symbol, Current | undefined>;
 const current = (globals[Symbol.for('raftq.current')] ??= new AsyncLocalStorage());
 
 /**
- * Returns the attempt on whose behalf the calling code runs, for example in a logger. For steps and
- * resources, call `currentJob<RunningJob>()`. The default type also admits a hand-built context.
+ * Returns the attempt on whose behalf the calling code runs, for example in a logger. For steps,
+ * waits and resources, call `currentJob<DurableJob>()`. The default admits a hand-built context.
  */
 // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters
 export function currentJob<J extends JobContext = JobContext>(): J | undefined {
@@ -221,6 +252,7 @@ function hasUsedAllRetries(job: Assignment): boolean {
 /** Returns whether the outcome is a failure, and not a request to wait that the job is granted. */
 export function isFailure(job: Assignment, outcome: Outcome): boolean {
   if (!('error' in outcome)) return false;
+  if (job.isSealed) return outcome.final === true;
   if (outcome.retry_after_ms === undefined) return true;
   return job.at_most_once === true || (!outcome.counts && hasUsedAllDelays(job));
 }
@@ -298,22 +330,45 @@ interface Lifetime {
   scope?: StepScope;
   /** The attempt has aborted a step that outlasted the handler. The handler's outcome stands. */
   hasAbandonedStep?: boolean;
+  /** Stops waiting for the handler or, outside the handler, for the hooks. */
+  abandon?: ((reason: Error) => void) | undefined;
+}
+
+/** In a sealed attempt, throws what replaces the result or error of the handler or a hook. */
+function throwIfSealed({ scope }: Lifetime, task: Served, host: Host, thrown: unknown): void {
+  if (!scope?.suspension) return;
+  for (const error of scope.errorsBesideWait) if (isFinalError(error, task)) throw error;
+  if (thrown !== undefined && !(thrown instanceof Suspended)) {
+    host.log(`[raftq: ${scope.suspension.message}, and ignores this: ${summarize(thrown)}]\n`);
+  }
+  throw scope.suspension;
 }
 
 /** Runs `action`, and then waits for the steps that it has left behind. */
 async function withSteps<T>(
+  task: Served,
   life: Lifetime,
   host: Host,
   action: () => Promise<T>,
   isInHooks = false,
 ): Promise<T> {
   let ending: Ending = 'threw';
+  let thrown: unknown;
+  const { abandon } = life;
   try {
-    const result = await action();
+    const result = await new Promise<T>((resolve, reject) => {
+      life.abandon = reject;
+      action().then(resolve, reject);
+    });
     ending = 'returned';
     return result;
+  } catch (error) {
+    thrown = error;
+    throw error;
   } finally {
+    life.abandon = abandon;
     const reason = life.scope && (await life.scope.settle(ending, isInHooks));
+    throwIfSealed(life, task, host, thrown);
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
@@ -324,29 +379,46 @@ async function withSteps<T>(
   }
 }
 
-function newCheckpoints(job: Assignment, host: Host, life: Lifetime, restored: () => void) {
-  const scope = (life.scope = new StepScope(host, job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT));
+function newDurableState(job: Assignment, host: Host, life: Lifetime, context: JobContext) {
+  const killAfterMs = job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
+  const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => life.abandon?.(reason)));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
     if (retries_left === job.retries_left && forgiven === job.forgiven) return;
     Object.assign(job, { retries_left, forgiven });
     host.revised?.({ retries_left, forgiven });
   };
-  return new Checkpoints(host.checkpoints(scope), scope, {
-    loaded: (saved) => revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1),
-    progressed: () => {
-      revise(job.retries, job.attempt - 1);
-      restored();
+  const progressed = () => {
+    revise(job.retries, job.attempt - 1);
+    Object.assign(context, { isLastAttempt: job.retries_left === 0 });
+  };
+  const store = host.checkpoints(scope);
+  const checkpoints = new Checkpoints(store, scope, {
+    loaded: ({ checkpoints: saved, signals }) => {
+      // A wait does not record its attempts, so any earlier attempt may have been free.
+      if (signals.length > 0) return;
+      revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1);
     },
+    progressed,
   });
+  let waits: Waits | undefined;
+  const openWaits = () => (waits ??= new Waits(scope, {
+    earlier: (name) => checkpoints.earlierSignal(name),
+    ask: (request) => store.wait(request),
+    progressed,
+    sealed: (waitingFor) => {
+      Object.assign(context, { waitingFor });
+      job.isSealed = true;
+      host.revised?.({ retries_left: job.retries_left, isSealed: true });
+    },
+  }));
+  return { checkpoints, waits: openWaits };
 }
 
-function newContext(job: Assignment, task: string, host: Host, life: Lifetime): RunningJob {
-  let opened: Checkpoints | undefined;
-  const checkpoints = () => (opened ??= newCheckpoints(job, host, life, () => {
-    Object.assign(context, { isLastAttempt: job.retries_left === 0 });
-  }));
-  const context: RunningJob = {
+function newContext(job: Assignment, task: string, host: Host, life: Lifetime): DurableJob {
+  let opened: ReturnType<typeof newDurableState> | undefined;
+  const durable = () => (opened ??= newDurableState(job, host, life, context));
+  const context: DurableJob = {
     id: job.id,
     task,
     queue: job.queue,
@@ -359,8 +431,10 @@ function newContext(job: Assignment, task: string, host: Host, life: Lifetime): 
     slots: job.slots ?? 1,
     resources: job.resources ?? {},
     devices: (resource) => devicesOf(job.resources, resource),
-    step: (name, work) => checkpoints().step(name, work) as never,
-    cursor: (name, initial) => checkpoints().cursor(name, initial) as never,
+    step: (name, work) => durable().checkpoints.step(name, work) as never,
+    cursor: (name, initial) => durable().checkpoints.cursor(name, initial) as never,
+    sleep: (name, time) => durable().waits().sleep(name, time),
+    waitFor: (name, options) => durable().waits().waitFor(name, options) as never,
     signal: host.signal,
     throwIfAborted: () => {
       host.poll();
@@ -440,7 +514,7 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   return isFinalError(error, task) ? { ...outcome, final: true } : outcome;
 }
 
-async function callHandler(task: Served, job: Assignment, context: RunningJob, host: Host) {
+async function callHandler(task: Served, job: Assignment, context: DurableJob, host: Host) {
   const value = conformed(task, await readArgument(job, () => host.inputs()));
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
@@ -468,10 +542,14 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     const context = newContext(job, served.name, host, life);
     const handle = () => callHandler(served, job, context, host);
     // The hooks enclose the handler's steps, and can also start their own.
-    const hooked = () => around(app.runHooks, context, () => withSteps(life, host, handle, true));
-    const run = () => withSteps(life, host, app.runHooks.length > 0 ? hooked : handle);
+    const inHooks = () => withSteps(served, life, host, handle, true);
+    const hooked = () => around(app.runHooks, context, inHooks);
+    const run = () => withSteps(served, life, host, app.runHooks.length > 0 ? hooked : handle);
     return { output: await current.run({ context, host }, run) };
   } catch (thrown) {
+    // The cluster turns the plain failure of a sealed attempt into the wait.
+    const suspension = life.scope?.suspension;
+    if (suspension && thrown === suspension) return { error: suspension.message };
     let error = thrown;
     let outcome: Outcome;
     try {

@@ -25,6 +25,8 @@ export interface JobInfo {
    * `timeout` or `worker_lost`. A task's exception is `error`. Nodes up to 0.3.0 report no cause.
    */
   cause?: string;
+  /** The name of the token that submitted a command, if the cluster records owners. */
+  owner?: string;
   progress: { percent: number; note: string } | null;
   meta: Record<string, string>;
   /** What the last finished attempt logged, and its stack trace if it failed. */
@@ -45,6 +47,14 @@ export interface CheckpointInfo {
   savedAt: Date;
   /** How long a step ran. */
   durationMs: number | null;
+}
+
+/** Confirms that a signal is stored. */
+export interface SignalReceipt {
+  /** The job's status. A failed job receives the signal only if it is retried. */
+  status: JobStatus;
+  /** The job already had this signal with this value, possibly from a retry of this request. */
+  duplicate: boolean;
 }
 
 export interface NewJob extends CheckedSubmit {
@@ -149,6 +159,7 @@ export interface Backend {
   list(filter: JobFilter, signal?: AbortSignal): AsyncIterable<StoredJob>;
   /** Returns for each job the reason why the action did not apply, or `null`. */
   act(action: JobAction, ids: string[]): Promise<(string | null)[]>;
+  sendSignal(id: string, name: string, json: string): Promise<SignalReceipt>;
   why(id: string): Promise<string[]>;
   /** Returns a job's steps and cursors, in the order of their first saves. */
   checkpoints(id: string): Promise<Checkpoint[]>;

@@ -6,10 +6,11 @@ import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { STEP_FAILED } from './phrases.js';
 import { type StepScope, nextTurn } from './step-scope.js';
+import type { Signal, WaitRequest } from './waits.js';
 
 const VALUE_BYTES_MAX = 64 << 10;
 
-const checkName = text(128);
+export const checkName = text(128);
 
 /** The type of a step's or cursor's value after it has passed through JSON. */
 export type Saved<T> = Stored<Converted<T>>;
@@ -38,23 +39,30 @@ export interface Checkpoint extends CheckpointWrite {
   savedMs: number;
 }
 
-/** Where an attempt's checkpoints are kept. */
+/** What earlier attempts have left. */
+export interface History {
+  /** In the order of their first saves. */
+  checkpoints: Checkpoint[];
+  signals: Signal[];
+}
+
+/** Where an attempt's checkpoints and waits are kept. */
 export interface CheckpointStore {
-  /** Returns the checkpoints in the order of their first saves. */
-  read(): Promise<Checkpoint[]>;
+  read(): Promise<History>;
   save(write: CheckpointWrite): Promise<void>;
+  /** Returns the outcome of a wait, or else seals the attempt. */
+  wait(request: WaitRequest): Promise<Signal>;
 }
 
 /** What the checkpoints need from their attempt. */
 export interface Owner {
-  /** Receives the checkpoints of earlier attempts. */
-  loaded(saved: Checkpoint[]): void;
+  loaded(history: History): void;
   /** A new step or a changed cursor has restored the job's retries. */
   progressed(): void;
 }
 
 /** Runs an action whose failure would only repeat in a retry. */
-function orFinal<T>(action: () => T, prefix = ''): T {
+export function orFinal<T>(action: () => T, prefix = ''): T {
   try {
     return action();
   } catch (cause) {
@@ -95,7 +103,7 @@ export class Checkpoints {
   /** The names of this attempt's cursors, and of its running and finished steps. */
   readonly #used = new Set<string>();
   /** What earlier attempts have saved. It is read at the first use. */
-  #earlier: Promise<Map<string, Earlier>> | undefined;
+  #earlier: Promise<{ saved: Map<string, Earlier>; signals: Map<string, Signal> }> | undefined;
   /** The steps that wait to return their values, so that a race has the same winner again. */
   readonly #returning: { position: number; resolve: () => void }[] = [];
 
@@ -107,6 +115,7 @@ export class Checkpoints {
 
   async step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
+    if (this.#scope.isSealedForCaller()) return this.#scope.suspend();
     this.#scope.checkOpen();
     const value = await this.#scope.track(() => this.#stepValue(name, run));
     return decode(label('step', name), value);
@@ -114,6 +123,7 @@ export class Checkpoints {
 
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
+    if (scope.isSealedForCaller()) return scope.suspend();
     const earlier = await this.#claim('cursor', name);
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
@@ -121,6 +131,7 @@ export class Checkpoints {
     const cursor = {
       value: decode(what, last ?? encode(what, initial)),
       save: async (given: unknown) => {
+        if (scope.isSealedForCaller()) await scope.suspend();
         const value = encode(what, given);
         // The cluster rejects a save that a later one has overtaken.
         const saving = previous.then(async () => {
@@ -133,6 +144,20 @@ export class Checkpoints {
       },
     };
     return cursor;
+  }
+
+  async earlierSignal(name: string): Promise<Signal | undefined> {
+    return (await this.#read()).signals.get(name);
+  }
+
+  #read() {
+    return (this.#earlier ??= this.#store.read().then((history) => {
+      this.#owner.loaded(history);
+      return {
+        saved: new Map(history.checkpoints.map((it, position) => [it.name, { ...it, position }])),
+        signals: new Map(history.signals.map((it) => [it.name, it])),
+      };
+    }));
   }
 
   /** Returns a step's value as JSON. */
@@ -179,11 +204,7 @@ export class Checkpoints {
   /** Marks a name as used, and returns what an earlier attempt has saved under it. */
   async #claim(kind: CheckpointWrite['kind'], name: string): Promise<Earlier | undefined> {
     orFinal(() => checkName(name, `job.${kind}: \`name\``));
-    this.#earlier ??= this.#store.read().then((saved) => {
-      this.#owner.loaded(saved);
-      return new Map(saved.map((each, position) => [each.name, { ...each, position }]));
-    });
-    const earlier = (await this.#earlier).get(name);
+    const earlier = (await this.#read()).saved.get(name);
     this.#scope.checkRunning();
     if (earlier && earlier.kind !== kind) {
       throw new Final(

@@ -61,6 +61,16 @@ export class Final extends Error {
   override name = 'Final';
 }
 
+/** No signal has arrived within the timeout of `job.waitFor()`. If uncaught, it fails the job. */
+export class WaitTimeout extends Final {
+  override name = 'WaitTimeout';
+}
+
+/** Unwinds a handler whose job must sleep or wait. The job waits even if the handler catches it. */
+export class Suspended extends Error {
+  override name = 'Suspended';
+}
+
 interface RetryAfterOptions {
   holdGroup?: boolean | undefined;
   counts?: boolean | undefined;
@@ -137,7 +147,9 @@ function brand(kind: abstract new (...values: never[]) => Error, name: string): 
   });
 }
 
-const BRANDED = { Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter };
+const BRANDED = {
+  Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter, Suspended, WaitTimeout,
+};
 for (const [name, kind] of Object.entries(BRANDED)) brand(kind, name);
 
 export function messageOf(error: unknown): string {

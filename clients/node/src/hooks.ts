@@ -1,6 +1,7 @@
 // Hooks around submits and attempts, for tracing, error reporting and connection handling.
 
 import type { JobContext } from './attempt.js';
+import { Suspended } from './errors.js';
 
 /** One call of `submit()`. */
 export interface Submission {
@@ -15,7 +16,10 @@ type Hook<C> = (context: C, next: () => Promise<void>) => unknown;
 /** Must call `next()`, which rejects if the submit fails. */
 export type SubmitHook = Hook<Submission>;
 
-/** Must call `next()`, which rejects with the handler's error. */
+/**
+ * Must call `next()`, which rejects with the handler's error. If the attempt ends in a sleep or
+ * wait, `next()` resolves, and the job's `waitingFor` is set.
+ */
 export type RunHook = Hook<JobContext>;
 
 /**
@@ -31,7 +35,9 @@ export async function around<C, T>(
   const call: { outcome?: Promise<T> } = {};
   await hook(context, () => {
     call.outcome ??= around(inner, context, action);
-    const done = call.outcome.then(() => undefined);
+    const done = call.outcome.then(() => undefined, (error: unknown) => {
+      if (!(error instanceof Suspended)) throw error;
+    });
     // The error is rethrown below, so a hook that ignores `done` must not crash the process.
     done.catch(() => undefined);
     return done;

@@ -1,15 +1,18 @@
 // The handle through which an application follows a submitted job.
 
 import {
-  type Backend, type CheckpointInfo, type JobAction, type JobInfo, type StoredJob, isFinished,
+  type Backend, type CheckpointInfo, type JobAction, type JobInfo, type SignalReceipt,
+  type StoredJob, isFinished,
 } from './backend.js';
 import { checked } from './check.js';
+import { checkName } from './checkpoints.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import type { SubmittedGraph } from './flow-cancel.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
-import { fromJson } from './json.js';
+import { fromJson, toJson } from './json.js';
 import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
+import { SIGNAL_BYTES_MAX } from './waits.js';
 import type { Workflow } from './workflow.js';
 
 /** Time for the last response after the timeout of `result()`. */
@@ -122,7 +125,7 @@ export class Job<R = unknown> {
   }
 
   /**
-   * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. The
+   * Runs a failed or cancelled job again. `restart` discards its checkpoints and signals. The
    * handle from a flow's `submit()` retries all such jobs of the flow.
    */
   async retry(options?: { restart?: boolean | undefined }): Promise<void> {
@@ -154,7 +157,22 @@ export class Job<R = unknown> {
     return this.#actOnWorkflow('cancel');
   }
 
-  /** Skips the job's remaining delay or backoff. */
+  /**
+   * Sends up to 16 KiB of JSON to the job's `waitFor()` of this name, or ends its `sleep()`. An
+   * early signal is kept, and sending the same value again is harmless. A flow's handle sends to
+   * the flow's last job. Needs cluster level 11.
+   *
+   * @throws {RaftqError} `ALREADY_EXISTS` if the signal has another value, or `FAILED_PRECONDITION`
+   * if the wait has timed out, or the job has completed or was cancelled.
+   */
+  async send(name: string, value?: unknown): Promise<SignalReceipt> {
+    checkName(name, 'job.send: `name`');
+    const json = toJson(value, 'job.send', 'value', { bytesMax: SIGNAL_BYTES_MAX });
+    await this.#checkTask();
+    return this.#backend.sendSignal(this.id, name, json);
+  }
+
+  /** Skips the job's remaining delay or backoff. Only `send()` ends a sleep or wait early. */
   async runNow(): Promise<void> {
     await this.#checkTask();
     throwIfRejected(await this.#backend.act('run-now', [this.id]));

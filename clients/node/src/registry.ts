@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 
-import type { RunningJob } from './attempt.js';
+import type { DurableJob } from './attempt.js';
 import type { Cron } from './backend.js';
 import type { RunHook, SubmitHook } from './hooks.js';
 import type { Monitor } from './monitor.js';
@@ -24,7 +24,7 @@ export interface Declaration {
   /** The queue rules that the task has declared itself. */
   rules: CheckedRules;
   /** Missing if only another process runs the task. */
-  handler?: (argument: unknown, job: RunningJob) => unknown;
+  handler?: (argument: unknown, job: DurableJob) => unknown;
 }
 
 export class Registry {

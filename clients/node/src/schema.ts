@@ -43,20 +43,26 @@ function firstLoss(sent: unknown, parsed: unknown): string | undefined {
   return undefined;
 }
 
-function describe({ message, path = [] }: Issue): string {
+function describe({ message, path = [] }: Issue, name: string): string {
   const keys = path.map((part) => String(typeof part === 'object' ? part.key : part));
-  return `${['argument', ...keys].join('.')}: ${message}`;
+  return `${[name, ...keys].join('.')}: ${message}`;
 }
 
-/** Returns the argument with the schema's defaults, or why the schema does not fit all of it. */
-export function conform(rule: Schema<unknown>, json: unknown): { value: unknown } | string {
+/** Returns the value with the schema's defaults, or why the schema does not fit all of it. */
+export function conform(
+  rule: Schema<unknown>,
+  json: unknown,
+  name = 'argument',
+): { value: unknown } | string {
   // A schema may change its input in place.
   const result = rule['~standard'].validate(structuredClone(json));
   if (result instanceof Promise) {
     result.catch(() => undefined);
     return 'the schema is asynchronous: use `parse` instead';
   }
-  if (result.issues) return result.issues.slice(0, ISSUES_SHOWN_MAX).map(describe).join('; ');
+  if (result.issues) {
+    return result.issues.slice(0, ISSUES_SHOWN_MAX).map((it) => describe(it, name)).join('; ');
+  }
   const loss = firstLoss(json, result.value);
-  return loss === undefined ? result : `the schema would drop or change argument${loss}`;
+  return loss === undefined ? result : `the schema would drop or change ${name}${loss}`;
 }

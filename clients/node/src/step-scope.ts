@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { setMaxListeners } from 'node:events';
 import * as timers from 'node:timers/promises';
 
-import { Aborted } from './errors.js';
+import { Aborted, type Suspended } from './errors.js';
 
 /** What the steps need from the worker or the test queue. */
 export interface StepHost {
@@ -29,6 +29,9 @@ interface Frame {
 /** Taken now, because an application's tests may replace the timers. */
 export const nextTurn = timers.setImmediate;
 
+/** A job has at most this many steps and waits, so a handler that calls more is in a loop. */
+const SUSPENSIONS_MAX = 2000;
+
 const frames = new AsyncLocalStorage<Frame>();
 
 const ended = () => new Error('the attempt has ended: await every step and save');
@@ -36,6 +39,8 @@ const ended = () => new Error('the attempt has ended: await every step and save'
 export class StepScope {
   /** The errors of steps that outlasted a failed handler, which cannot receive them. */
   readonly lateErrors: unknown[] = [];
+  /** The errors of steps and waits since the open wait was called. A final one outranks it. */
+  readonly errorsBesideWait: unknown[] = [];
   readonly #host: StepHost;
   readonly #killAfterMs: number;
   readonly #storing = new AbortController();
@@ -56,8 +61,15 @@ export class StepScope {
   #endedInTime: Ending | undefined;
   /** When the wait for those steps ends, on the clock of `performance.now()`. */
   #waitEndMs = 0;
+  /** The number of sleeps and waits that do not know yet whether they are open. */
+  #undecidedWaits = 0;
+  #suspension: Suspended | undefined;
+  #suspensionsThrown = 0;
+  readonly #abandon: (reason: Error) => void;
 
-  constructor(host: StepHost, killAfterMs: number) {
+  /** `abandon` ends a sealed attempt without its handler. */
+  constructor(host: StepHost, killAfterMs: number, abandon: (reason: Error) => void) {
+    this.#abandon = abandon;
     this.#host = host;
     this.#killAfterMs = killAfterMs;
     // Parallel steps each add a listener.
@@ -70,6 +82,38 @@ export class StepScope {
   /** Aborts once nothing can be read or saved any more. */
   get signal(): AbortSignal {
     return this.#storing.signal;
+  }
+
+  /** Set once the attempt is sealed: a wait is open, and any end of the attempt stands for it. */
+  get suspension(): Suspended | undefined {
+    return this.#suspension;
+  }
+
+  isInStep(): boolean {
+    const frame = frames.getStore();
+    return frame?.scope === this && frame.isRunning;
+  }
+
+  /** A running step may still use nested steps and cursors, or it could not finish. */
+  isSealedForCaller(): boolean {
+    return this.#suspension !== undefined && !this.isInStep();
+  }
+
+  seal(suspension: Suspended): void {
+    this.#suspension = suspension;
+  }
+
+  /** Throws the suspension once the running steps have ended, so that no cleanup overlaps them. */
+  async suspend(): Promise<never> {
+    while (this.#active > 0 && !this.signal.aborted) await this.#changed();
+    // A loop that catches everything must not starve the event loop.
+    await nextTurn();
+    if (++this.#suspensionsThrown > SUSPENSIONS_MAX) {
+      this.#abandon(new Error('a loop keeps catching `Suspended`, and is abandoned: rethrow it'));
+      await new Promise(() => undefined);
+    }
+    this.#host.signal.throwIfAborted();
+    throw this.#suspension ?? ended();
   }
 
   /** Returns whether an outcome counts despite a timeout or shutdown, because it came first. */
@@ -88,7 +132,7 @@ export class StepScope {
 
   /** Throws if the handler has ended, unless the caller is a step that is still running. */
   checkOpen(): void {
-    if (!this.#ending || this.#isInStep()) return;
+    if (!this.#ending || this.isInStep()) return;
     this.checkRunning();
     throw ended();
   }
@@ -104,12 +148,24 @@ export class StepScope {
     try {
       return await action();
     } catch (error) {
-      const isLate = this.#ending === 'threw' && !this.#isInStep();
+      const isLate = this.#ending === 'threw' && !this.isInStep();
       // An abort may have caused the error.
       if (isLate && !this.signal.aborted) this.lateErrors.push(error);
+      const isBesideWait = (this.#undecidedWaits > 0 || this.#suspension) && !this.isInStep();
+      if (isBesideWait && !this.signal.aborted) this.errorsBesideWait.push(error);
       throw error;
     } finally {
       if (--this.#active === 0) this.#wake();
+    }
+  }
+
+  /** Like `track`, for an action that may seal the attempt. */
+  async trackWait<T>(action: () => Promise<T>): Promise<T> {
+    if (this.#undecidedWaits++ === 0) this.errorsBesideWait.length = 0;
+    try {
+      return await this.track(action);
+    } finally {
+      this.#undecidedWaits--;
     }
   }
 
@@ -117,7 +173,7 @@ export class StepScope {
   async runStep<T>(work: () => Promise<T>, save: (value: T) => Promise<void>): Promise<T> {
     // An earlier step may have blocked the event loop.
     this.checkRunning();
-    if (this.#interrupt && !this.#isInStep()) {
+    if (this.#interrupt && !this.isInStep()) {
       this.#hasHeldStep = true;
       this.#interruptUnlessInStep();
       // An earlier rejection would run the handler's cleanup while its other steps still run.
@@ -184,11 +240,6 @@ export class StepScope {
     this.#wake();
   }
 
-  #isInStep(): boolean {
-    const frame = frames.getStore();
-    return frame?.scope === this && frame.isRunning;
-  }
-
   #interruptUnlessInStep(): void {
     if (this.#running === 0 && !this.signal.aborted) this.#interrupt?.();
   }
@@ -199,7 +250,8 @@ export class StepScope {
       wait.isLate = true;
       this.#wake();
     }, Math.max(this.#waitEndMs - performance.now(), 0));
-    while (holds() && !wait.isLate) {
+    // The steps beside an open wait have no time limit of their own.
+    while (holds() && (!wait.isLate || (this.#suspension && !this.signal.aborted))) {
       // The host's own deadline follows an abort, and the process may exit then.
       if (this.signal.aborted) timer.unref();
       await this.#changed();

@@ -1,6 +1,6 @@
 // A declared task, from which jobs are submitted.
 
-import type { JobContext, RunningJob } from './attempt.js';
+import type { DurableJob, JobContext, RunningJob } from './attempt.js';
 import type { ScheduleInfo, StoredCron } from './backend.js';
 import { checked, handlerFunction, wrong } from './check.js';
 import { RaftqError } from './errors.js';
@@ -18,6 +18,9 @@ export type Handler<A, R> = (argument: A, job: JobContext) => R | PromiseLike<R>
 
 /** A `Handler`, or one that also uses the job's steps, slots and resources. */
 export type TaskHandler<A, R> = (argument: A, job: RunningJob) => R | PromiseLike<R>;
+
+/** A `TaskHandler`, or one that also sleeps or waits for signals. */
+export type DurableHandler<A, R> = (argument: A, job: DurableJob) => R | PromiseLike<R>;
 
 /** A task with an argument of type `A` and a result of type `R`. */
 export class Task<in A, out R> {
@@ -137,7 +140,7 @@ export class Task<in A, out R> {
 /** A task from `app.declare()`. Only the processes that run it need its handler. */
 export class DeclaredTask<A, R, I = A> extends Task<I, Converted<R>> {
   /** Sets the handler. Call this before `app.work()`. */
-  handle(handler: TaskHandler<A, R>): void {
+  handle(handler: DurableHandler<A, R>): void {
     const call = `${this.name}.handle`;
     if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);
     this.declaration.handler = handlerFunction(handler, `${call}: \`handler\``);

@@ -10,8 +10,8 @@ import {
 } from './attempt.js';
 import {
   type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type FailureWatch, type JobAction,
-  type JobFilter, type JobInfo, type NewJob, type QueueCounts, type StoredCron, type StoredJob,
-  isFinished,
+  type JobFilter, type JobInfo, type NewJob, type QueueCounts, type SignalReceipt, type StoredCron,
+  type StoredJob, isFinished,
 } from './backend.js';
 import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
 import { type Duration, durationMs } from './duration.js';
@@ -23,6 +23,8 @@ import { PREREQUISITE, TIMED_OUT } from './phrases.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
 import type { StepScope } from './step-scope.js';
+import { MemorySignals } from './testing-signals.js';
+import { type Signal, type WaitRequest, waitLabel } from './waits.js';
 import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
@@ -38,9 +40,9 @@ export interface TestQueue {
   readonly jobs: (JobInfo & { argument: unknown; result: unknown })[];
   /** The queue's clock. `Date.now()` and timers are not affected. */
   readonly now: Date;
-  /** Runs all jobs to their end, and skips delays and backoffs. */
+  /** Runs all jobs to their end, and skips delays, backoffs and sleeps. Open waits time out. */
   run(): Promise<void>;
-  /** Moves the clock forward, and runs the jobs that become due. */
+  /** Moves the clock forward, and runs the jobs that become due, each up to its next wait. */
   advance(time: Duration): Promise<void>;
   /** Connects the app to its cluster again. */
   close(): void;
@@ -57,6 +59,7 @@ interface Entry extends Vertex {
   failures: number;
   retryAfters: number;
   checkpoints: Map<string, Checkpoint>;
+  signals: MemorySignals;
   abort?: AbortController | undefined;
 }
 
@@ -186,7 +189,12 @@ export class MemoryQueue implements Backend, TestQueue {
       } else if (isRetry && (status === 'failed' || status === 'cancelled')) {
         Object.assign(entry.info, { status: 'pending', error: null, finishedAt: null });
         entry.failures = 0;
-        if (action === 'restart') entry.checkpoints.clear();
+        if (entry.signals.open) entry.dueMs = this.#nowMs;
+        entry.signals.reopenLastTimeout();
+        if (action === 'restart') {
+          entry.checkpoints.clear();
+          entry.signals = new MemorySignals();
+        }
       } else if (action === 'run-now' && status === 'pending') {
         entry.dueMs = this.#nowMs;
       } else {
@@ -196,8 +204,21 @@ export class MemoryQueue implements Backend, TestQueue {
     });
   }
 
+  async sendSignal(id: string, name: string, json: string): Promise<SignalReceipt> {
+    await Promise.resolve();
+    const entry = this.#find(id);
+    const receipt = entry.signals.send(name, json, entry.info.status, this.#nowMs);
+    if (entry.signals.open?.name === name) entry.dueMs = this.#nowMs;
+    return receipt;
+  }
+
   async why(id: string): Promise<string[]> {
-    return [`The job is ${(await this.get(id)).info.status} in the test queue.`];
+    const { status } = (await this.get(id)).info;
+    const { dueMs, signals: { open } } = this.#find(id);
+    if (open && status === 'pending' && dueMs > this.#nowMs) {
+      return [`The job is ${waitLabel(open)} until ${new Date(dueMs).toISOString()}.`];
+    }
+    return [`The job is ${status} in the test queue.`];
   }
 
   async checkpoints(id: string): Promise<Checkpoint[]> {
@@ -331,6 +352,7 @@ export class MemoryQueue implements Backend, TestQueue {
       failures: 0,
       retryAfters: 0,
       checkpoints: new Map(),
+      signals: new MemorySignals(),
     };
     this.#entries.set(id, entry);
     if (job.batch !== undefined) this.#find(job.batch).inputs.push(entry);
@@ -374,6 +396,8 @@ export class MemoryQueue implements Backend, TestQueue {
   async #attempt(entry: Entry): Promise<void> {
     const { job, info } = entry;
     Object.assign(info, { status: 'running', attempt: ++entry.runs, startedAt: this.now });
+    entry.signals.startAttempt();
+    const signals = entry.signals.waits();
     const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
     const assignment: Assignment = {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
@@ -381,7 +405,7 @@ export class MemoryQueue implements Backend, TestQueue {
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, counts_delays: true, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
-      has_checkpoints: entry.checkpoints.size > 0, kill_after_ms: killAfterMs,
+      has_checkpoints: entry.checkpoints.size > 0 || signals.length > 0, kill_after_ms: killAfterMs,
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);
@@ -407,7 +431,8 @@ export class MemoryQueue implements Backend, TestQueue {
       checkpoints: (scope) => {
         steps = scope;
         return {
-          read: () => this.checkpoints(job.id),
+          read: async () => ({ checkpoints: await this.checkpoints(job.id), signals }),
+          wait: (request) => Promise.resolve().then(() => this.#waitForSignal(entry, request)),
           save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
         };
       },
@@ -420,7 +445,9 @@ export class MemoryQueue implements Backend, TestQueue {
     entry.abort = undefined;
     if (info.status !== 'running') return;
     if (isInTime(outcome, steps)) timeout = undefined;
-    if (timeout) this.#app.monitor.notify(timeout, failedAttempt(assignment));
+    if (timeout && !entry.signals.open) {
+      this.#app.monitor.notify(timeout, failedAttempt(assignment));
+    }
     this.#settle(entry, timeout ? { error: timeout.message } : outcome);
   }
 
@@ -437,11 +464,29 @@ export class MemoryQueue implements Backend, TestQueue {
     if (all.reduce((sum, { value }) => sum + Buffer.byteLength(value), 0) > CHECKPOINT_BYTES_MAX) {
       throw exceeded(`${CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data`);
     }
-    if (checkpoints.get(write.name)?.value !== write.value) entry.failures = entry.retryAfters = 0;
+    if (checkpoints.get(write.name)?.value !== write.value) {
+      entry.failures = entry.retryAfters = 0;
+      entry.signals.keepLastTimeout();
+    }
     checkpoints.set(write.name, saved);
   }
 
+  #waitForSignal(entry: Entry, request: WaitRequest): Signal {
+    if (entry.job.atMostOnce) {
+      const reason = 'because a woken job runs again: omit `atMostOnce`';
+      throw new Final(`cannot wait for ${JSON.stringify(request.name)}, ${reason}`);
+    }
+    const signal = entry.signals.wait(request, this.#nowMs);
+    if (signal.state !== 'open') entry.failures = entry.retryAfters = 0;
+    return signal;
+  }
+
   #settle(entry: Entry, outcome: Outcome): void {
+    if (entry.signals.open && !('final' in outcome)) {
+      entry.info.status = 'pending';
+      entry.dueMs = entry.signals.wakeMs;
+      return;
+    }
     const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
     if ('error' in outcome) entry.info.cause = causeOf(outcome.error);
     const retryIn = (ms: number) => {

@@ -58,3 +58,23 @@ test('the worker counts delays itself if the cluster does not', async (t) => {
   const delays = relay.calls.filter(({ body }) => body.includes('"retry_after_ms"'));
   assert.deepEqual(new Set(delays.map(({ body }) => body.includes('"counts"'))), new Set([false]));
 });
+
+test('an old node fails a wait and a signal with advice', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  const unknownPath = JSON.stringify({ code: 'NOT_FOUND', message: 'unknown path' });
+  relay.response = ({ verb }) => (/^(wait-for|send)$/.test(verb) ? [404, unknownPath] : undefined);
+  const app = new App({ addrs: relay.address, logger: quiet });
+  const task = app.task('nap', { queue: 'nap', lease: '5m' }, (_: void, job) => job.sleep('a', 1));
+  work(t, app);
+  const job = await task.submit();
+  assert.match((await failure(job)).error ?? '', /waits need cluster level 11/);
+  await assert.rejects(job.send('a'), { code: 'FAILED_PRECONDITION', message: /level 11/ });
+});
+
+test("a job's info has an owner only if the node reports one", async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  const job = await new App({ addrs: relay.address }).declare('any', { queue: 'owned' }).submit();
+  assert.ok(!('owner' in (await job.info())));
+  relay.reshape = (body) => JSON.stringify({ ...(JSON.parse(body) as object), owner: 'ada' });
+  assert.equal((await job.info()).owner, 'ada');
+});

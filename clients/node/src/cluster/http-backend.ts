@@ -2,7 +2,7 @@
 
 import {
   type Accepted, type Backend, type Cron, type FailureWatch, type JobAction, type JobFilter,
-  type NewJob, type QueueCounts, type StoredCron, type StoredJob, orderKeys,
+  type NewJob, type QueueCounts, type SignalReceipt, type StoredCron, type StoredJob, orderKeys,
 } from '../backend.js';
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
@@ -132,6 +132,13 @@ export class HttpBackend implements Backend {
       for (const job of jobs) reasons.push(job.error ?? null);
     }
     return reasons;
+  }
+
+  async sendSignal(id: string, name: string, json: string): Promise<SignalReceipt> {
+    const body = Buffer.from(`{"name":${JSON.stringify(name)},"value":${json}}`);
+    const receipt = await this.#ifSupported<SignalReceipt>('POST', `jobs/${id}:send`, body);
+    if (!receipt) throw needsUpgrade('signals', 11);
+    return { status: receipt.status, duplicate: receipt.duplicate };
   }
 
   async why(id: string): Promise<string[]> {

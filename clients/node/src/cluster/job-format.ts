@@ -7,6 +7,7 @@ import type { Checkpoint } from '../checkpoints.js';
 import { visibleMeta } from '../meta.js';
 import type { CheckedRules } from '../options.js';
 import { isEmpty } from '../resources.js';
+import type { Signal } from '../waits.js';
 
 export interface JobBody {
   id: string;
@@ -15,6 +16,7 @@ export interface JobBody {
   attempt: number;
   error: string | null;
   cause?: string;
+  owner?: string | null;
   output: string;
   stdout: string;
   stdout_cut?: boolean;
@@ -39,6 +41,7 @@ export interface CheckpointsBody {
     saved_ms: number;
     duration_ms?: number;
   })[];
+  signals?: Signal[];
 }
 
 /** Returns a job in the format of a batch line. */
@@ -86,6 +89,7 @@ export function stored(job: JobBody): StoredJob {
     info: {
       id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
       ...(job.cause === undefined ? {} : { cause: job.cause }),
+      ...(job.owner ? { owner: job.owner } : {}),
       progress: progress ? { percent: progress.percent, note: progress.note } : null,
       meta: visibleMeta(meta), logs,
       createdAt: new Date(job.created_ms),

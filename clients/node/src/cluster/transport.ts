@@ -111,8 +111,9 @@ export function isUnknownPath(error: unknown): boolean {
   return error.code === 'NOT_FOUND' && UNKNOWN_PATH.isIn(error.message);
 }
 
-export function needsUpgrade(feature: string): RaftqError {
-  const message = `${feature} need cluster level 8, but the node is older: upgrade all nodes`;
+export function needsUpgrade(feature: string, level = 8): RaftqError {
+  const message =
+    `${feature} need cluster level ${level}, but the node is older: upgrade all nodes`;
   return new RaftqError('FAILED_PRECONDITION', message);
 }
 

@@ -1,14 +1,15 @@
-// Reads and saves an attempt's checkpoints in the cluster, and waits through outages.
+// Reads and saves an attempt's checkpoints and waits in the cluster, and retries through outages.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { type Assignment, label } from '../attempt.js';
-import type { Checkpoint, CheckpointStore, CheckpointWrite } from '../checkpoints.js';
+import type { CheckpointStore, CheckpointWrite, History } from '../checkpoints.js';
 import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
 import {
   type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
+import type { Signal, WaitRequest } from '../waits.js';
 
 const RETRY_MS = 250;
 
@@ -32,11 +33,12 @@ export class ClusterStore implements CheckpointStore {
     this.#warn = warn;
   }
 
-  async read(): Promise<Checkpoint[]> {
+  async read(): Promise<History> {
     const { id, fence, has_checkpoints } = this.#job;
-    if (!has_checkpoints) return [];
+    if (!has_checkpoints) return { checkpoints: [], signals: [] };
     const path = `jobs/${id}/checkpoints?fence=${fence}`;
-    return checkpointsOf(await this.#request<CheckpointsBody>('GET', path, { isLarge: true }));
+    const body = await this.#request<CheckpointsBody>('GET', path, { isLarge: true });
+    return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
   }
 
   async save({ kind, durationMs, ...write }: CheckpointWrite): Promise<void> {
@@ -45,13 +47,27 @@ export class ClusterStore implements CheckpointStore {
     await this.#request('POST', `jobs/${id}:save-${kind}`, { body });
   }
 
-  async #request<T>(method: string, path: string, options: RequestOptions): Promise<T> {
+  /** Omits `call`, because `Waits` itself detects the second use of a name. */
+  wait({ timeoutMs, ...wait }: WaitRequest): Promise<Signal> {
+    const { id, fence } = this.#job;
+    const body = { fence, ...wait, timeout_ms: timeoutMs };
+    const tooOld = () => needsUpgrade('sleeps and waits', 11);
+    return this.#request('POST', `jobs/${id}:wait-for`, { body }, tooOld);
+  }
+
+  async #request<T>(
+    method: string,
+    path: string,
+    options: RequestOptions,
+    tooOld = () => needsUpgrade('steps and cursors'),
+  ): Promise<T> {
     for (const signal = this.#signal; ;) {
       try {
         return await this.#transport.request<T>(method, path, { ...options, signal });
       } catch (error) {
         signal.throwIfAborted();
         if (!(error instanceof RaftqError)) throw error;
+        if (isUnknownPath(error)) throw tooOld();
         this.#checkRetryable(error);
       }
       await sleep(RETRY_MS, undefined, { signal }).catch(() => undefined);
@@ -61,7 +77,6 @@ export class ClusterStore implements CheckpointStore {
   #checkRetryable(error: RaftqError): void {
     const { code, message } = error;
     if (code === 'ALREADY_EXISTS' || code === 'INVALID_ARGUMENT') throw new Final(message);
-    if (isUnknownPath(error)) throw needsUpgrade('steps and cursors');
     // The attempt was withdrawn. The next heartbeat aborts it, with the right reason.
     if (code === 'STALE_FENCE' || code === 'NOT_FOUND') return;
     // A denial lasts until the worker has its new token, or has exited.

@@ -13,7 +13,7 @@ import {
   label, runAttempt, whyDeclined,
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
-import { Aborted, Final, RaftqError } from '../errors.js';
+import { Aborted, Final, RaftqError, Suspended } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import { WORKER_STOPPED } from '../phrases.js';
@@ -240,6 +240,7 @@ class Runner {
 
   #uncaught(key: string, job: Assignment, outbox: Outbox, uncaught: Uncaught): boolean {
     const { error, summary, trace, isHandled } = uncaught;
+    if (error instanceof Suspended) return this.#aborts.has(key);
     outbox.log(`${trace}\n`);
     outbox.flush();
     if (!isHandled) {
