@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import threading
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from .._core import (
 )
 from .._core._base import _WAIT_FOR_SIGNAL
 from .._errors import AttemptEnded
+from ._save_pipeline import Callback, SavePipeline
 from ._signals import KIND, Wait
 
 Kind = Literal["step", "cursor"]
@@ -160,8 +162,9 @@ def check_totals(saved: Mapping[str, Map], write: Write) -> None:
 class ClusterStore:
     """Repeats each request until the cluster decides it, or the attempt ends."""
 
-    def __init__(self, client: Client, job: Job) -> None:
+    def __init__(self, client: Client, job: Job, pipeline: SavePipeline | None = None) -> None:
         self._client, self._job = client, job
+        self._pipeline = pipeline or SavePipeline(client, FIRST_TIMEOUT_S)
         self.is_new = not job.has_checkpoints
 
     def read(self) -> list[Map]:
@@ -178,28 +181,46 @@ class ClusterStore:
         return signal
 
     def write(self, write: Write) -> None:
-        job = self._job
-        body = {
-            "job": job.id,
-            "fence": job.fence,
+        body, pipeline, threads = self._body(write), self._pipeline, self._pipeline.blocked_threads
+        started = time.monotonic()
+        try:
+            threads.add(threading.get_ident())
+            if len(threads) == 1 or not pipeline.save(body):
+                self._call(WRITE_CHECKPOINT, body, time.monotonic() - started)
+        finally:
+            threads.discard(threading.get_ident())
+        if write.is_progress:
+            self._job.retries_left = self._job.retries
+
+    def offer(self, write: Write, callback: Callback) -> bool:
+        """Tries to save a step without blocking. See `SavePipeline.offer`."""
+
+        def finish(is_saved: bool) -> None:
+            if is_saved:
+                self._job.retries_left = self._job.retries
+            callback(is_saved)
+
+        return self._pipeline.offer(self._body(write), finish)
+
+    def _body(self, write: Write) -> Map:
+        return {
+            "job": self._job.id,
+            "fence": self._job.fence,
             "operation": f"save_{write.kind}",
             "name": write.name,
             "value": write.value,
             "version": write.version,
             "duration_ms": write.duration_ms,
         }
-        self._call(WRITE_CHECKPOINT, body)
-        if write.is_progress:
-            job.retries_left = job.retries
 
-    def _call(self, kind: int, body: Map) -> Map:
+    def _call(self, kind: int, body: Map, spent_s: float = 0.0) -> Map:
         """A cancelled attempt gets one try, because the cluster accepts its saves until it is
-        reported. The rest of its time is for its cleanup."""
+        reported. The rest of its time is for its cleanup. `spent_s` counts towards that try."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
         longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
         while True:
             try:
-                return self._client.call(kind, body, timeout, one_try=timeout)
+                return self._client.call(kind, body, max(0.0, timeout - spent_s), one_try=timeout)
             except RaftqError as error:
                 if error.code in (ALREADY_EXISTS, INVALID_ARGUMENT):
                     raise Final(error.args[0]) from None
@@ -214,6 +235,6 @@ class ClusterStore:
                 _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
-            timeout = min(2 * timeout, longest)
+            timeout, spent_s = min(2 * timeout, longest), 0.0
             if kind != READ_CHECKPOINTS:  # A task notices a shutdown's abort only between tries.
                 timeout = min(timeout, max(FIRST_TIMEOUT_S, worker._stop_at - clock()))

@@ -679,6 +679,22 @@ class Client:
         """Sends one request, unchanged over all tries, until it is answered for good or the deadline has passed."""
         return self._process_pool().run(self._call_with, kind, body, timeout, one_try)
 
+    def _try_together(self, kind: int, bodies: List[Map], timeout: float) -> List[bool]:
+        """Gives idempotent requests one try at the known leader. Returns whether each has succeeded."""
+        def send(lease: _Lease, address: str) -> List[bool]:
+            began = time.monotonic()
+            lease.acquire({}, began + timeout)
+            sent = [{**body, "forward": True} for body in bodies] if self.cluster in _detours else bodies
+            try:
+                connection = self._connection(lease.connections, address, kind, began + timeout)
+                return connection._request_together(kind, sent, began + timeout)
+            except socket.timeout:
+                lease._pool.silent_since = began
+                self._forget_leader(address)
+                raise
+        leader = self._leader
+        return self._process_pool().run(send, leader) if leader else [False] * len(bodies)
+
     def _call_with(self, lease: _Lease, kind: int, body: Map, timeout: Optional[float], one_try: float) -> Map:
         is_soft = timeout is None and self._is_timeout_soft
         timeout = self.timeout if timeout is None else timeout

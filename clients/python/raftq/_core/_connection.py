@@ -9,7 +9,7 @@ import selectors
 import socket
 import ssl
 import time
-from typing import Iterator, Optional, Sequence, Tuple
+from typing import Iterator, List, Optional, Sequence, Tuple
 
 from ._base import (
     ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES,
@@ -110,6 +110,23 @@ class Connection:
             if answer != _SHARED_ANSWERS.get(kind, kind | ANSWER):
                 raise ConnectionFailed(f"unexpected response of kind {answer:#04x} to a request of kind {kind:#04x}")
             return reply
+
+    def _request_together(self, kind: int, bodies: Sequence[Map], deadline: float) -> List[bool]:
+        """Sends small requests in one write, and returns whether each has succeeded (§9)."""
+        results, places = [False] * len(bodies), {}
+        if _KIND_LEVELS.get(kind, 1) > (self.welcome.get("level_max") or 1):
+            return results
+        for place in range(min(len(bodies), self.welcome.get("in_flight_max") or 1)):
+            self.corr = self.corr % (_PING_CORR - 1) + 1
+            places[self.corr] = place
+        self._is_mid_request, self._overtime, self._overtime_max, self._used_at = True, 0.0, 0.0, time.monotonic()
+        self._write(b"".join([encode_frame(kind, corr, bodies[place]) for corr, place in places.items()]), deadline)
+        while places:
+            answer, flags, corr, _reply = self._read_frame(deadline)
+            if corr in places and not flags & IGNORABLE:
+                results[places.pop(corr)] = answer == _SHARED_ANSWERS.get(kind, kind | ANSWER)
+        self._is_mid_request = False
+        return results
 
     def _await_frame(self, deadline: float) -> None:
         """Receives the start of a frame. A healthy node answers PING at once, however long a request takes (§13)."""

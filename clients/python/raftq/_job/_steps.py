@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from .._cluster._checkpoints import Kind, Write, check_name
+from .._cluster._checkpoints import ClusterStore, Kind, Write, check_name
 from .._cluster._signals import KIND, Wait, has_outcome
 from .._core import RETRY_AFTERS_MAX, Final, Map
 from .._core._phrases import _STEP_FAILED
@@ -87,7 +87,7 @@ class Ledger:
                 value = await self._acall(run, name, function, args, kwargs)
             with self._ended_on_error(run):
                 result = self._finished(run, codec, value)
-            await asyncio.wrap_future(self.save_later(run, lambda: self.write(result.write)))
+            await asyncio.wrap_future(self._write_later(run, result.write))
             # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
             if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
                 await self._wait_for_turn(math.inf)
@@ -155,15 +155,32 @@ class Ledger:
 
     def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
         """Ends a run with a save in another thread, which no cancellation can prevent."""
+        with self._ended_on_error(run):
+            return self.sender.submit(lambda: self._ending(run, save))
 
-        def save_and_end() -> T:
-            try:
-                return save()
-            finally:
-                self.scope.end(run)
+    def _write_later(self, run: Run, write: Write) -> Future[None]:
+        """Like `save_later`, but usually needs no thread, which costs more than the save."""
+        store = self._context._store
+        if not isinstance(store, ClusterStore):
+            return self.save_later(run, lambda: self.write(write))
+
+        def offer(callback: Callable[[bool], None]) -> bool:
+            def finish(is_saved: bool) -> None:
+                if is_saved:
+                    self._note_progress()
+                    self.scope.end(run)
+                callback(is_saved)
+
+            return store.offer(write, finish)
 
         with self._ended_on_error(run):
-            return self.sender.submit(save_and_end)
+            return self.sender.submit_unless(offer, lambda: self._ending(run, self.write, write))
+
+    def _ending(self, run: Run, save: Callable[..., T], *args: object) -> T:
+        try:
+            return save(*args)
+        finally:
+            self.scope.end(run)
 
     def _call(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
         if name in self._results:

@@ -30,6 +30,34 @@ class Threads:
             self._waiting.append((request, future))
         return future
 
+    def submit_unless(
+        self, offer: Callable[[Callable[[bool], None]], bool], request: Callable[[], None]
+    ) -> Future[None]:
+        """Like `submit`, but first lets `offer` do the work in the place of a thread. It returns
+        whether it has begun. If so, another thread tells its callback whether it has succeeded."""
+        future: Future[None] = Future()
+        future.set_running_or_notify_cancel()
+
+        def finish(has_succeeded: bool) -> None:
+            with self._lock:  # The result must precede those of later requests.
+                self._room += 1
+                if has_succeeded:
+                    future.set_result(None)
+                else:
+                    self._waiting.appendleft((request, future))
+                if not self._waiting:
+                    return
+            try:
+                threading.Thread(target=self._run, daemon=True).start()
+            except RuntimeError:  # No thread can be started.
+                self._run()
+
+        with self._lock:
+            if self._room and not self._waiting and offer(finish):
+                self._room -= 1
+                return future
+        return self.submit(request)
+
     def _run(self) -> None:
         with self._lock:
             if not self._room:

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from sys import modules
 from typing import Any
 
-from .._cluster._checkpoints import ClusterStore
+from .._cluster._checkpoints import FIRST_TIMEOUT_S, ClusterStore
+from .._cluster._save_pipeline import SavePipeline
 from .._core import (
     FAILED_PRECONDITION,
     Final,
@@ -110,6 +111,7 @@ class TaskWorker:
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = self._worker._client()
+        self._saves = SavePipeline(self._client, FIRST_TIMEOUT_S)
         self._neighbours = Neighbours(app, tags)
         self._own_origin = f"python {app._identity.label} "
         self._loop = EventLoop()
@@ -167,7 +169,7 @@ class TaskWorker:
             _retries=job.retries,
             _counts_delays=job._counts_delays,
             _at_most_once=job.at_most_once,
-            _store=ClusterStore(self._client, job),
+            _store=ClusterStore(self._client, job, self._saves),
             _kill_after=job._kill_after,
             _is_stopping=job._is_stopping,
             _is_overdue=job._is_overdue,
