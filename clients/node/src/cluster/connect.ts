@@ -1,5 +1,6 @@
 // Opens connections to nodes, with TLS if a CA is configured.
 
+import { hasSubscribers } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import { Agent, ClientRequest, type ClientRequestArgs, OutgoingMessage, request } from 'node:http';
 import * as net from 'node:net';
@@ -16,6 +17,10 @@ const CONNECT_MS = 2000;
 
 /** A node closes an idle connection after 20 s. */
 export const IDLE_MS = 10_000;
+
+const HTTP_CHANNELS = [
+  'http.client.request.created', 'http.client.request.start', 'http.client.response.finish',
+];
 
 /** The peer's certificate or protocol is wrong, so that a quick retry cannot succeed. */
 export class TlsFailure extends Error {}
@@ -50,6 +55,14 @@ export function newRequest(options: RoutedRequest): ClientRequest {
   if (agent?.customAgent !== options.agent) return patched;
   patched.on('error', () => undefined).destroy();
   return new OriginalRequest(options);
+}
+
+/** Node.js's own function, unless it was wrapped before this package was loaded. */
+const plainRequest = String(request).includes('return new ClientRequest(') ? request : undefined;
+
+/** Returns whether tracing or monitoring observes `node:http`, which must then not be bypassed. */
+export function isInstrumented(): boolean {
+  return request !== plainRequest || HTTP_CHANNELS.some((name) => hasSubscribers(name));
 }
 
 /** The TCP socket below each TLS socket. */

@@ -1,4 +1,4 @@
-// Sends a worker's reports straight to a socket, which needs less CPU time than `node:http`.
+// Sends frequent requests straight to a socket, which needs less CPU time than `node:http`.
 //
 // Only one form of response is understood: a length and a body. Anything else is a failed request.
 
@@ -73,7 +73,7 @@ export class DirectConnection {
     this.#settle?.(error);
   }
 
-  post(path: string, token: string | undefined, body: Buffer, timeoutMs: number) {
+  send(method: string, path: string, token: string | undefined, body: Buffer, timeoutMs: number) {
     return new Promise<Exchange>((resolve) => {
       const isTokenWithheld = token !== undefined && !isPrivate(this.#socket);
       const authorization = token && !isTokenWithheld ? `authorization: Bearer ${token}\r\n` : '';
@@ -88,13 +88,15 @@ export class DirectConnection {
       const timer = setTimeout(() => setImmediate(expire), timeoutMs);
       const settle = (this.#settle = (result) => {
         this.#settle = undefined;
+        this.#socket.unref();
         clearTimeout(timer);
         if (result instanceof Error) resolve({ error: result, isSent: true, isTimeout });
         else resolve({ status: result.status, text: result.text, isTokenWithheld });
       });
-      const head = `POST /api/v1/${path} HTTP/1.1\r\nhost: ${this.#host}\r\n${authorization}` +
+      const head = `${method} /api/v1/${path} HTTP/1.1\r\nhost: ${this.#host}\r\n${authorization}` +
         `content-type: application/json\r\ncontent-length: ${body.length}\r\n\r\n`;
-      this.#socket.write(Buffer.concat([Buffer.from(head), body]));
+      // The timer alone would not keep the process alive if an application's tests replace it.
+      this.#socket.ref().write(Buffer.concat([Buffer.from(head), body]));
     });
   }
 

@@ -64,6 +64,8 @@ export class SubmitQueue {
   readonly #keysInFlight = new Set<string>();
   #queuedBytes = 0;
   #inFlight = 0;
+  /** A process that submits only once has no use for a direct connection. */
+  #hasSubmitted = false;
 
   constructor(transport: Transport) {
     this.#transport = transport;
@@ -199,8 +201,9 @@ export class SubmitQueue {
     const options = { timeoutMs, isUrgent: true };
     const [first] = batch;
     if (first && batch.length === 1) {
-      const body = Buffer.from(first.json);
-      return [await this.#transport.request('PUT', `jobs/${first.id}`, { body, ...options })];
+      const request = { body: Buffer.from(first.json), isFrequent: this.#hasSubmitted, ...options };
+      this.#hasSubmitted = true;
+      return [await this.#transport.request('PUT', `jobs/${first.id}`, request)];
     }
     const body = Buffer.from(`{"jobs":[${batch.map((entry) => entry.json).join()}]}`);
     // An earlier try of this request may have stored a job that the last try has rejected.

@@ -6,7 +6,7 @@ import { RaftqError, messageOf } from '../errors.js';
 import { UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
 import {
-  NodeAgent, TlsFailure, connectToNode, connectToUrl, isPrivate, newRequest, reset,
+  NodeAgent, TlsFailure, connectToNode, connectToUrl, isInstrumented, isPrivate, newRequest, reset,
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
 import { DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
@@ -57,7 +57,7 @@ export interface RequestOptions {
   isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
-  /** A POST without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
+  /** A write without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
   isFrequent?: boolean;
   /** Called after each try that may have taken effect. */
   onUnknown?: () => void;
@@ -240,7 +240,7 @@ export class Transport {
     const { body, isRead = method === 'GET', onUnknown } = options;
     const { isLarge = false, isMinimal = false } = options;
     const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
-    const isFrequent = options.isFrequent === true && uploadMs === 0;
+    const isFrequent = options.isFrequent === true && uploadMs === 0 && !isInstrumented();
     const isProbe = isUrgent === true && waitMs === 0;
     const encodeBody = bodyEncoder(body);
     const transferEnd = isLarge ? Infinity : deadline;
@@ -369,9 +369,10 @@ export class Transport {
     const { address: { host, port, prefix }, node } = route;
     return new Promise((resolve) => {
       const body = encodeBody();
-      const direct = isFrequent ? this.#direct.get(node) : undefined;
+      const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
+      const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(node) : undefined;
       if (body && direct instanceof DirectConnection && direct.isIdle) {
-        return resolve(direct.post(path, token, body, timeoutMs));
+        return resolve(direct.send(method, path, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
@@ -411,7 +412,6 @@ export class Transport {
       if (message.isMinimal) request.setHeader('prefer', 'raftq-result');
       // Any other large body gets time for a slow link once the node has shown that this connection
       // works. The body does not wait for that, and time remains for a try at another node.
-      const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
       const extraMs = Math.min(slowMs, transferEnd - RESPONSE_MS - shortEnd);
       if (uploadMs === 0 && extraMs >= LONG_UPLOAD_MS && prefix === undefined) {
         request.setHeader('expect', '100-continue').once('continue', () => {
