@@ -17,6 +17,12 @@ export type Exchange =
   | { status: number; text: string; isTokenWithheld: boolean }
   | { error: Error; isSent: boolean; isTimeout: boolean };
 
+interface Call {
+  method: string;
+  path: string;
+  signal: AbortSignal | undefined;
+}
+
 interface Head {
   status: number;
   /** The offsets of the body in the response. */
@@ -73,7 +79,8 @@ export class DirectConnection {
     this.#settle?.(error);
   }
 
-  send(method: string, path: string, token: string | undefined, body: Buffer, timeoutMs: number) {
+  send(call: Call, token: string | undefined, body: Buffer, timeoutMs: number) {
+    const { method, path, signal } = call;
     return new Promise<Exchange>((resolve) => {
       const isTokenWithheld = token !== undefined && !isPrivate(this.#socket);
       const authorization = token && !isTokenWithheld ? `authorization: Bearer ${token}\r\n` : '';
@@ -86,10 +93,13 @@ export class DirectConnection {
       };
       // If the event loop was blocked, first read a response that has arrived meanwhile.
       const timer = setTimeout(() => setImmediate(expire), timeoutMs);
+      const abort = () => this.close();
+      signal?.addEventListener('abort', abort);
       const settle = (this.#settle = (result) => {
         this.#settle = undefined;
         this.#socket.unref();
         clearTimeout(timer);
+        signal?.removeEventListener('abort', abort);
         if (result instanceof Error) resolve({ error: result, isSent: true, isTimeout });
         else resolve({ status: result.status, text: result.text, isTokenWithheld });
       });

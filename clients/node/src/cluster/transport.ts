@@ -57,8 +57,10 @@ export interface RequestOptions {
   isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
-  /** A write without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
+  /** A write that is repeated all the time, and may use a `DirectConnection`. */
   isFrequent?: boolean;
+  /** A failure is not retried, because the caller has another way. */
+  isSingleTry?: boolean;
   /** Called after each try that may have taken effect. */
   onUnknown?: () => void;
   signal?: AbortSignal | undefined;
@@ -80,6 +82,7 @@ interface Message {
   /** Until then, only a pause in the transfer of a response is a timeout. */
   transferEnd: number;
   isFrequent: boolean;
+  isSingleTry: boolean;
   onUnknown: (() => void) | undefined;
 }
 
@@ -238,7 +241,7 @@ export class Transport {
     const waitMs = (options.waitMs ?? 0) + slowMs;
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
-    const { isLarge = false, isMinimal = false } = options;
+    const { isLarge = false, isMinimal = false, isSingleTry = false } = options;
     const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
     const isFrequent = options.isFrequent === true && uploadMs === 0 && !isInstrumented();
     const isProbe = isUrgent === true && waitMs === 0;
@@ -246,7 +249,7 @@ export class Transport {
     const transferEnd = isLarge ? Infinity : deadline;
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      isMinimal, onUnknown,
+      isMinimal, isSingleTry, onUnknown,
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
@@ -316,6 +319,7 @@ export class Transport {
       }
       // Concurrent requests that fail on the same node move on by one node in total.
       if (isCurrent) this.rotate();
+      if (message.isSingleTry) throw outcome;
 
       const pauseMs = Math.min(PAUSE_MS * 2 ** tries, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
       // The time for a long poll is not time for retries.
@@ -372,7 +376,7 @@ export class Transport {
       const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
       const direct = isFrequent && slowMs < LONG_UPLOAD_MS ? this.#direct.get(node) : undefined;
       if (body && direct instanceof DirectConnection && direct.isIdle) {
-        return resolve(direct.send(method, path, token, body, timeoutMs));
+        return resolve(direct.send(message, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;

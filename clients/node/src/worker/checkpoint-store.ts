@@ -10,11 +10,13 @@ import {
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
 import type { Signal, WaitRequest } from '../waits.js';
+import type { SaveMerger } from './save-merger.js';
 
 const RETRY_MS = 250;
 
 export class ClusterStore implements CheckpointStore {
   readonly #transport: Transport;
+  readonly #merger: SaveMerger;
   readonly #job: Assignment;
   readonly #signal: AbortSignal;
   readonly #warn: (message: string) => void;
@@ -23,11 +25,13 @@ export class ClusterStore implements CheckpointStore {
   /** `signal` must abort when the attempt is aborted or has ended. */
   constructor(
     transport: Transport,
+    merger: SaveMerger,
     job: Assignment,
     signal: AbortSignal,
     warn: (message: string) => void,
   ) {
     this.#transport = transport;
+    this.#merger = merger;
     this.#job = job;
     this.#signal = signal;
     this.#warn = warn;
@@ -41,10 +45,13 @@ export class ClusterStore implements CheckpointStore {
     return { checkpoints: checkpointsOf(body), signals: body.signals ?? [] };
   }
 
-  async save({ kind, durationMs, ...write }: CheckpointWrite): Promise<void> {
+  save({ kind, name, value, version, durationMs }: CheckpointWrite): Promise<void> {
     const { id, fence } = this.#job;
-    const body = { fence, ...write, duration_ms: durationMs };
-    await this.#request('POST', `jobs/${id}:save-${kind}`, { body });
+    const item = { id, kind, fence, name, value, version, duration_ms: durationMs };
+    return this.#merger.save(item, this.#signal, () => {
+      const body = { ...item, id: undefined, kind: undefined };
+      return this.#request('POST', `jobs/${id}:save-${kind}`, { body, isFrequent: true });
+    });
   }
 
   /** Omits `call`, because `Waits` itself detects the second use of a name. */

@@ -24,6 +24,7 @@ import {
   PULSE_MS, SHUTDOWN_MESSAGE, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
 import { Outbox } from './outbox.js';
+import { SaveMerger } from './save-merger.js';
 import { StartQueue } from './start-queue.js';
 import { protect } from './uncaught.js';
 
@@ -67,6 +68,7 @@ class Runner {
   readonly #app: Registry;
   readonly #onState: (state: WorkerState) => void;
   readonly #transport: Transport;
+  readonly #merger: SaveMerger;
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
   /** The attempts that use steps or cursors. */
@@ -84,6 +86,7 @@ class Runner {
     this.#onState = onState;
     // This also checks the credentials before the thread starts.
     this.#transport = new Transport(connection, () => undefined);
+    this.#merger = new SaveMerger(this.#transport);
   }
 
   send(message: ToProtocol): void {
@@ -216,7 +219,7 @@ class Runner {
       checkpoints: (scope) => {
         this.#scopes.set(abort, scope);
         const warn = (text: string) => this.#app.monitor.warn(text);
-        return new ClusterStore(this.#transport, job, scope.signal, warn);
+        return new ClusterStore(this.#transport, this.#merger, job, scope.signal, warn);
       },
       revised: (budget) => this.send({ type: 'revised', key, budget }),
       declined: (reason) => this.#noteDeclined(job, reason),
