@@ -384,7 +384,8 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
   const scope = (life.scope = new StepScope(host, killAfterMs, (reason) => life.abandon?.(reason)));
   if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
-    if (retries_left === job.retries_left && forgiven === job.forgiven) return;
+    const known = job.has_checkpoints ? job.forgiven : (job.forgiven ?? 0);
+    if (retries_left === job.retries_left && forgiven === known) return;
     Object.assign(job, { retries_left, forgiven });
     host.revised?.({ retries_left, forgiven });
   };

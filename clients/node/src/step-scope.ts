@@ -89,6 +89,10 @@ export class StepScope {
     return this.#suspension;
   }
 
+  get hasRunningStep(): boolean {
+    return this.#running > 0;
+  }
+
   isInStep(): boolean {
     const frame = frames.getStore();
     return frame?.scope === this && frame.isRunning;
@@ -103,7 +107,7 @@ export class StepScope {
     this.#suspension = suspension;
   }
 
-  /** Throws the suspension once the running steps have ended, so that no cleanup overlaps them. */
+  /** Unwinds a sealed attempt once its running steps have ended, so no cleanup overlaps them. */
   async suspend(): Promise<never> {
     while (this.#active > 0 && !this.signal.aborted) await this.#changed();
     // A loop that catches everything must not starve the event loop.
@@ -113,7 +117,7 @@ export class StepScope {
       await new Promise(() => undefined);
     }
     this.#host.signal.throwIfAborted();
-    throw this.#suspension ?? ended();
+    throw this.#suspension as Suspended;
   }
 
   /** Returns whether an outcome counts despite a timeout or shutdown, because it came first. */
@@ -183,10 +187,12 @@ export class StepScope {
     const frame = { scope: this, isRunning: true };
     if (this.#running++ === 0) this.#host.noteSteps?.(true);
     try {
-      const value = await frames.run(frame, work).finally(() => (frame.isRunning = false));
+      const value = await frames.run(frame, work);
+      frame.isRunning = false;
       await save(value);
       return value;
     } finally {
+      frame.isRunning = false;
       if (--this.#running === 0) this.#host.noteSteps?.(false);
       // A handler that has not ended continues, because a commit may follow the step.
       if (this.#ending && this.#hasHeldStep) this.#interruptUnlessInStep();

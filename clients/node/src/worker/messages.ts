@@ -43,6 +43,7 @@ export type ToProtocol =
   | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
+  /** Sent only while the worker stops, starting just before `stop`. */
   | { type: 'steps'; key: string; isRunning: boolean }
   /** `stands`: the handler had ended before any timeout or shutdown. */
   | { type: 'finished'; key: string; outcome: Outcome; stands: boolean }

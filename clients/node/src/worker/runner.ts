@@ -95,6 +95,9 @@ class Runner {
 
   stop(graceMs: number, hasSuspects = false): void {
     this.#isStopping = true;
+    for (const [key, abort] of this.#aborts) {
+      if (this.#scopes.get(abort)?.hasRunningStep) this.#noteSteps(key, true);
+    }
     this.send({ type: 'stop', graceMs, hasSuspects });
   }
 
@@ -212,7 +215,7 @@ class Runner {
         this.#app.monitor.warn(`${label(job)}: ${reason.message}`);
         abort.abort(reason);
       },
-      noteSteps: (isRunning) => this.send({ type: 'steps', key, isRunning }),
+      noteSteps: (isRunning) => this.#noteSteps(key, isRunning),
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
@@ -227,6 +230,11 @@ class Runner {
     });
     outbox.flush();
     return outcome;
+  }
+
+  /** Only the end of the grace period depends on this, and each message wakes the other thread. */
+  #noteSteps(key: string, isRunning: boolean): void {
+    if (this.#isStopping) this.send({ type: 'steps', key, isRunning });
   }
 
   #abortAfterSteps(key: string): void {
