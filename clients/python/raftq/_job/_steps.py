@@ -22,6 +22,7 @@ from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
+from ._wakeups import completion
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -87,7 +88,7 @@ class Ledger:
                 value = await self._acall(run, name, function, args, kwargs)
             with self._ended_on_error(run):
                 result = self._finished(run, codec, value)
-            await asyncio.wrap_future(self._write_later(run, result.write))
+            await completion(self._write_later(run, result.write))
             # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
             if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
                 await self._wait_for_turn(math.inf)
