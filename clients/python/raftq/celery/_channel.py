@@ -126,7 +126,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         # A Celery worker replaces these.
         self.slots_for: Callable[[int], int] = int
         self.discards_revoked: Callable[[str], bool] = lambda _task: False
-        self.settle: Callable[[Delivery, Callable[[], Any]], None] = lambda _, action: action()
+        self.settle: Callable[[Delivery, Callable[[], None]], None] = lambda _, action: action()
 
     @property
     def closed(self) -> bool:
@@ -416,7 +416,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         delivery.is_delivered = True
         if not no_ack:
             self.deliveries[tag] = delivery
-        elif not delivery.finish(Report()):  # Another thread has just requeued it.
+        elif not delivery.try_finish(Report()):  # Another thread has just requeued it.
             return False
         callback(message)
         return True

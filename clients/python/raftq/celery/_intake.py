@@ -54,7 +54,10 @@ class Delivery:
             self.has_begun = not self.is_settled
             return self.has_begun
 
-    def finish(self, report: Report) -> bool:
+    def finish(self, report: Report) -> None:
+        self.try_finish(report)
+
+    def try_finish(self, report: Report) -> bool:
         """Returns whether this report is the first."""
         if is_first := self._claim():
             self._send(report)

@@ -241,8 +241,7 @@ class Execution:
             if self._is_shut_down:
                 return delivery.release()
             if output := VERDICTS.get(self._verdict):
-                delivery.finish(Report(output))
-                return
+                return delivery.finish(Report(output))
         is_crash = isinstance(error, (exceptions.WorkerLostError, exceptions.TimeLimitExceeded))
         uses_attempt = is_crash or not delivery.job._can_postpone
         if self._wants_requeue and uses_attempt and not delivery.job.retries_left:
