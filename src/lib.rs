@@ -165,6 +165,7 @@ pub use crate::{
     jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
+    jobs::signals::SignalReceipt,
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },
@@ -187,7 +188,7 @@ pub mod admin {
         jobs::access::{KeyChange, Role, TokenView},
         jobs::command::Limits,
         jobs::cron::{CronChange, Placing},
-        jobs::groups::{GroupRuleChange, GroupRules, GroupView, QueueGroups},
+        jobs::groups::{GroupException, GroupRuleChange, GroupRules, GroupView, QueueGroups},
         jobs::intake::Intake,
         jobs::limits::LimitsChange,
         jobs::queue_rules::{QueueChange, Rate, Retain},
@@ -201,7 +202,7 @@ pub mod admin {
 pub mod resources {
     #[doc(inline)]
     pub use crate::jobs::resources::{
-        AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources,
+        AttemptUsage, DeviceHolder, JobUsage, Needs, Resource, Resources, Usage, WorkerResources,
     };
 }
 

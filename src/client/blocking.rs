@@ -33,6 +33,8 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
+#[cfg(feature = "json")]
+use crate::jobs::signals::SignalReceipt;
 use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};
@@ -258,6 +260,20 @@ impl Client {
         block_on(self.inner.restart(ids))
     }
 
+    /// See [`client::Client::send`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    #[cfg(feature = "json")]
+    pub fn send<T: serde::Serialize + ?Sized>(
+        &self,
+        id: JobId,
+        name: &str,
+        value: &T,
+    ) -> Result<SignalReceipt, Error> {
+        block_on(self.inner.send(id, name, value))
+    }
+
     /// See [`client::Client::checkpoints`].
     ///
     /// # Errors
@@ -392,17 +408,6 @@ impl Client {
     /// Same as the async version.
     pub fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
         block_on(self.inner.cancel_batch(callback))
-    }
-
-    /// Blocks on [`client::Client::cancel_members`].
-    #[cfg(feature = "server")]
-    pub(crate) fn cancel_members(
-        &self,
-        callback: JobId,
-        queue: Option<QueueName>,
-        with_callback: bool,
-    ) -> Result<u64, Error> {
-        block_on(self.inner.cancel_members(callback, queue, with_callback))
     }
 
     /// See [`client::Client::inputs`]. The reader has blocking methods.

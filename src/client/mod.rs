@@ -32,6 +32,8 @@ pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
 mod resources;
+#[cfg(feature = "json")]
+mod signals;
 mod submit;
 #[cfg(feature = "json")]
 pub(crate) mod task;

@@ -55,6 +55,13 @@ enum Shape {
 }
 
 #[derive(Deserialize)]
+struct Waits {
+    name: String,
+    actions: Vec<String>,
+    ms: u64,
+}
+
+#[derive(Deserialize)]
 struct Misuse {
     bytes: usize,
 }
@@ -243,6 +250,91 @@ fn phases(job: Context, Phases { name, shape, cleanup_ms }: Phases) -> Result<()
     result
 }
 
+impl Waits {
+    fn has_file(&self, extension: &str) -> bool {
+        Path::new(&format!("{}.{extension}", self.name)).exists()
+    }
+
+    async fn hold(&self) -> io::Result<()> {
+        record(&self.name, "hold")?;
+        while !self.has_file("release") {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    }
+
+    async fn step(&self, job: &Context, label: &str) -> Result<(), Failure> {
+        job.step(label, || async { record(&self.name, &format!("run:{label}")) }).await
+    }
+
+    async fn need(&self, job: &Context, label: &str) -> Result<String, Failure> {
+        let value = job.wait_for(label, Duration::from_millis(self.ms)).await?;
+        value.ok_or_else(|| Failure::final_(format!("the wait for {label:?} timed out")))
+    }
+
+    async fn need_beside_step(&self, job: &Context, label: &str) -> Result<String, Failure> {
+        let (not_started, started) = futures::channel::oneshot::channel::<()>();
+        let slow = job.step("slow", || async move {
+            drop(not_started);
+            self.hold().await?;
+            if self.has_file("fail") { Err(Failure::final_("slow failed")) } else { Ok(()) }
+        });
+        let need = async {
+            let (Ok(()) | Err(_)) = started.await;
+            self.need(job, label).await
+        };
+        let (slow, value) = tokio::join!(slow, need);
+        value.and_then(|value| slow.map(|()| value))
+    }
+
+    async fn run(&self, job: &Context) -> Result<Vec<String>, Failure> {
+        let (mut values, limit) = (Vec::new(), Duration::from_millis(self.ms));
+        for action in &self.actions {
+            let (verb, label) = action.split_once(':').unwrap_or((action.as_str(), ""));
+            match verb {
+                "step" => self.step(job, label).await?,
+                "hold" => self.hold().await?,
+                "fail" if self.has_file("release") => {}
+                "fail" => return Err(Failure::new("not released")),
+                "sleep" => job.sleep(label, limit).await?,
+                "wait" => {
+                    values.push(job.wait_for(label, limit).await?.unwrap_or("timeout".to_owned()))
+                }
+                "need" => values.push(self.need(job, label).await?),
+                "catch" => {
+                    let Ok(value) = self.need(job, label).await else {
+                        self.hold().await?;
+                        let _ignored = self.step(job, "undo").await;
+                        return Ok(vec!["caught".into()]);
+                    };
+                    values.push(value);
+                }
+                "inside" => values.push(job.step("outer", || self.need(job, label)).await?),
+                "both" => {
+                    let (first, second) =
+                        tokio::join!(self.need(job, label), self.need(job, "other"));
+                    values.extend([first?, second?]);
+                }
+                "beside" => values.push(self.need_beside_step(job, label).await?),
+                _ => return Err(Failure::final_(format!("unknown action {action}"))),
+            }
+        }
+        Ok(values)
+    }
+}
+
+impl Drop for Waits {
+    fn drop(&mut self) {
+        record(&self.name, "finally").expect("the events can be written");
+    }
+}
+
+async fn waits(job: Context, task: Waits) -> Result<Vec<String>, Failure> {
+    record(&task.name, "start")?;
+    job.log("started");
+    task.run(&job).await
+}
+
 async fn misuse(job: Context, Misuse { bytes }: Misuse) -> Result<(), Failure> {
     for _ in 0..2 {
         job.step("twice", || async { Ok::<_, Failure>("x".repeat(bytes)) }).await?;
@@ -267,6 +359,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .register_blocking(Task::new("quotes"), quotes)
         .register_blocking(Task::new("phases"), phases)
         .register(Task::new("steps"), steps)
+        .register(Task::new("waits"), waits)
         .register(Task::new("misuse"), misuse);
     let worker = match env::var("SCENARIO_VERSION")? == "new" {
         true => worker

@@ -56,6 +56,7 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (Request::ReportAttempts(reports), Reply::Updated(results)) => {
             reports.len() == results.len()
         }
+        (Request::WaitForSignal(wait), Reply::WaitState(signal)) => *wait.name == *signal.name,
         (Request::ListGroups { queues, .. }, Reply::Groups(all)) => queues.len() == all.len(),
         (_, Reply::Waited(results)) => request.jobs().len() == results.len(),
         (_, Reply::Cancelled(results)) => request.jobs().len() == results.len(),
@@ -81,9 +82,9 @@ pub(crate) fn describe(request: &Request) -> String {
         reason = "the other requests concern jobs or have no named target"
     )]
     let about = match request.plain() {
-        Request::ChangeQueue { queue, .. } | Request::ChangeGroupRules { queue, .. } => {
-            queue.to_string()
-        }
+        Request::ChangeQueue { queue, .. }
+        | Request::ChangeGroupRules { queue, .. }
+        | Request::ChangeGroupException { queue, .. } => queue.to_string(),
         Request::ChangeWorker { worker, .. }
         | Request::ForgetWorker { worker }
         | Request::Heartbeat { worker, .. }

@@ -9,6 +9,7 @@ use futures::channel::oneshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
@@ -23,7 +24,7 @@ use crate::jobs::checkpoints::{
 use crate::phrases::STEP_FAILED;
 use crate::tasks;
 use crate::types::Millis;
-use crate::wire::message::{Code, Request};
+use crate::wire::message::{Code, Reply, Request};
 
 /// The pause before a request is repeated while the cluster is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -100,7 +101,12 @@ impl Context {
             // A value that no later attempt could read must not be saved.
             decode_value::<T>(name, &value).map(|_| value.clone())
         };
-        let value = self.run_step(name, work).await?;
+        let value = self.run_step(name, work).await.inspect_err(|error| {
+            // An outer step may still handle the error.
+            if !self.scope().is_inside_step() {
+                self.scope().seal().record_step_error(error);
+            }
+        })?;
         claim.keep();
         decode_value(name, &value)
     }
@@ -141,7 +147,10 @@ impl Context {
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
         let value = self.scope().run_attributed_to(Caller::Step, work).await;
-        let has_failed = value.as_ref().is_err_and(|it| it.next().retry_after_ms().is_none());
+        let has_failed = value.as_ref().is_err_and(|it| {
+            it.next().retry_after_ms().is_none()
+                && self.scope().seal().suspension().as_ref() != Some(it)
+        });
         if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
             self.log(STEP_FAILED.with([&format!("{name:?}")]));
@@ -175,6 +184,7 @@ impl Context {
             ledger.load(self.request(Request::ReadCheckpoints { id, fence, name }).await?);
         }
         self.check_not_abandoned()?;
+        self.check_not_sealed()?;
         let mut state = ledger.state();
         let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
@@ -239,14 +249,32 @@ impl Context {
         if self.is_abandoned() { Err(attempt_ended_error()) } else { Ok(()) }
     }
 
-    /// Repeats a request until the cluster decides it, or the attempt has ended.
+    /// Once a wait is open, only the steps that are already running may continue.
+    fn check_not_sealed(&self) -> Result<(), Failure> {
+        let scope = self.scope();
+        scope.seal().suspension().filter(|_| !scope.is_inside_step()).map_or(Ok(()), Err)
+    }
+
     async fn request(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
+        self.check_not_abandoned()?;
+        let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
+        let Reply::Checkpoints(listing) = self.request_until_decided(client, request).await? else {
+            return Err(unexpected_reply().into());
+        };
+        Ok(listing.checkpoints)
+    }
+
+    /// Repeats a request until the cluster decides it, or the attempt has ended.
+    pub(super) async fn request_until_decided(
+        &self,
+        client: &Client,
+        request: Request,
+    ) -> Result<Reply, Failure> {
         let mut has_warned = false;
         loop {
             self.check_not_abandoned()?;
-            let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
-            let error = match client.request_checkpoints(request.clone()).await {
-                Ok(checkpoints) => return Ok(checkpoints),
+            let error = match client.request(request.clone()).await {
+                Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
             match error.refusal().map(|refusal| refusal.code) {
@@ -285,6 +313,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// # Errors
     /// As for [`Context::step`].
     pub async fn save(&mut self, value: T) -> Result<(), Failure> {
+        self.context.check_not_sealed()?;
         let bytes = encode_value(&self.name, &value)?;
         let value = decode_value(&self.name, &bytes)?;
         // Counted first, because a save whose future is dropped may still be applied.
@@ -296,7 +325,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     }
 }
 
-fn attempt_ended_error() -> Failure {
+pub(super) fn attempt_ended_error() -> Failure {
     Failure::new("the attempt has ended or was abandoned, so it runs and saves no step")
 }
 

@@ -176,7 +176,7 @@ fn check_result_size(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
 }
 
 /// Converts a handler's result to a verdict. An oversized error is truncated.
-fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
+pub(super) fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
     let next = handled.as_ref().err().map(Failure::next).unwrap_or_default();
     let (completed, output, error) = match handled {
         Ok(output) => (true, output, None),

@@ -1,8 +1,9 @@
-//! The checkpoints that an attempt has read and saved.
+//! The checkpoints that an attempt has read and saved, and the outcomes of its waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::Shared;
 
@@ -21,6 +22,10 @@ pub(super) struct State {
     /// Completes when the save of a name is no longer in flight.
     pub(super) saving: BTreeMap<String, Shared<oneshot::Receiver<()>>>,
     pub(super) has_progress: bool,
+    /// The names of this attempt's sleeps and waits.
+    pub(super) awaited: BTreeSet<String>,
+    /// The value of each finished wait, by its name and whether it is a sleep. A timeout has none.
+    pub(super) wait_outcomes: BTreeMap<(String, bool), Option<Bytes>>,
 }
 
 impl Ledger {
@@ -28,7 +33,7 @@ impl Ledger {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether this attempt has saved a step or changed a cursor.
+    /// Returns whether this attempt has saved a step, changed a cursor or finished a wait.
     pub(super) fn has_progress(&self) -> bool {
         self.state().has_progress
     }
@@ -43,6 +48,14 @@ impl Ledger {
 
     pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
         self.state().saved.clone()
+    }
+
+    pub(super) fn wait_outcome(&self, name: &str, is_sleep: bool) -> Option<Option<Bytes>> {
+        self.state().wait_outcomes.get(&(name.into(), is_sleep)).cloned()
+    }
+
+    pub(super) fn set_wait_outcome(&self, name: &str, is_sleep: bool, value: Option<Bytes>) {
+        self.state().wait_outcomes.insert((name.into(), is_sleep), value);
     }
 
     /// Adds checkpoints of earlier attempts, unless they are known.

@@ -19,8 +19,12 @@ mod redaction;
 mod returns;
 #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "steps need JSON"))]
 mod scope;
+#[cfg_attr(not(feature = "json"), expect(dead_code, reason = "waits need JSON"))]
+mod seal;
 mod secret;
 pub(crate) mod test_attempt;
+#[cfg(feature = "json")]
+mod waits;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -16,6 +16,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Logs a failed attempt: as an error if the job fails with it, and otherwise as a warning.
 pub(super) fn log_failure(job: &Context, error: &str, next: NextStep) {
+    if next != NextStep::Final && job.scope().seal().open_wait().is_some() {
+        // The cluster turns this failure into the wait.
+        return;
+    }
     let (level, text) = describe_failure(job, error, next);
     log::log!(level, "{}", printable(&text));
 }

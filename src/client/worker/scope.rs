@@ -8,6 +8,8 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::client::clock;
+use crate::client::worker::handler::to_verdict;
+use crate::client::worker::seal::Seal;
 use crate::client::worker_protocol::Steps;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
@@ -29,6 +31,7 @@ pub(super) enum Caller {
 pub(super) struct Scope {
     kill_after: Duration,
     state: Mutex<State>,
+    seal: Seal,
 }
 
 #[derive(Debug, Default)]
@@ -81,10 +84,15 @@ impl Drop for CallerGuard {
 
 impl Scope {
     pub(super) fn new(kill_after: Duration) -> Arc<Self> {
-        Arc::new(Self { kill_after, state: Mutex::default() })
+        Arc::new(Self { kill_after, state: Mutex::default(), seal: Seal::default() })
     }
 
-    /// Runs a handler, and then waits up to `kill_after` for its running steps.
+    pub(super) fn seal(&self) -> &Seal {
+        &self.seal
+    }
+
+    /// Runs a handler, and then waits up to `kill_after` for its running steps. A sealed attempt
+    /// waits for them without that limit.
     pub(super) async fn run(
         &self,
         handler: impl Future<Output = (Verdict, NextStep)>,
@@ -96,13 +104,16 @@ impl Scope {
             return pending().await;
         }
         self.state().outcome = Some(result);
-        let settled = poll_fn(|cx| {
+        let mut settled = poll_fn(|cx| {
             let mut state = self.state();
             (state.is_closed, state.has_returned) = (true, true);
             state.waker = (state.running > 0).then(|| cx.waker().clone());
             if state.running > 0 { Poll::Pending } else { Poll::Ready(()) }
         });
-        clock::timeout_at(clock::now().after(self.kill_after), settled).await;
+        clock::timeout_at(clock::now().after(self.kill_after), &mut settled).await;
+        if self.seal.open_wait().is_some() {
+            settled.await;
+        }
         match self.take_outcome() {
             Some(outcome) => outcome,
             None => pending().await,
@@ -111,7 +122,8 @@ impl Scope {
 
     /// Takes the outcome of a handler that has returned. The caller must end the attempt.
     pub(super) fn take_outcome(&self) -> Option<(Verdict, NextStep)> {
-        self.state().outcome.take()
+        let returned = self.state().outcome.take()?;
+        Some(self.seal.outcome().map_or(returned, |failure| to_verdict(Err(failure))))
     }
 
     /// Attributes the steps that `code` calls to `caller`.
@@ -145,6 +157,10 @@ impl Scope {
         } else {
             Steps::Unused
         }
+    }
+
+    pub(super) fn is_inside_step(&self) -> bool {
+        CALLER.get() == Some((Caller::Step, self.address()))
     }
 
     pub(super) fn has_returned(&self) -> bool {

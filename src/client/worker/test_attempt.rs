@@ -52,7 +52,8 @@ impl TestAttempt {
     }
 
     /// Sets the attempt number, which starts at 1. The fence has the same value. Saved steps and
-    /// cursors are kept, so calling the handler again tests how it resumes.
+    /// cursors are kept, so calling the handler again tests how it resumes. Signals are kept too,
+    /// and a sleep or wait that has suspended the job reaches its deadline.
     #[must_use]
     pub fn attempt(self, number: u32) -> Self {
         Self::start(self.job, number, self.inputs).resume_from(&self.context)
@@ -85,11 +86,38 @@ impl TestAttempt {
         Some(serde_json::from_slice(&saved.value).expect("the saved value matches its type"))
     }
 
-    /// Takes over the checkpoints of an earlier attempt.
+    /// Sets the value that [`Context::wait_for`] returns for `name`, or ends that sleep.
+    ///
+    /// # Panics
+    /// Panics if the value cannot be serialized.
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub fn signal<T: serde::Serialize + ?Sized>(self, name: &str, value: &T) -> Self {
+        let value = Bytes::from(serde_json::to_vec(value).expect("the value can be serialized"));
+        for is_sleep in [false, true] {
+            self.context.ledger().set_wait_outcome(name, is_sleep, Some(value.clone()));
+        }
+        self
+    }
+
+    /// Returns the name of the sleep or wait that has suspended this attempt.
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<String> {
+        self.context.scope().seal().open_wait()
+    }
+
+    /// Takes over the checkpoints and signals of an earlier attempt.
     #[cfg_attr(not(feature = "json"), expect(unused_variables, reason = "steps need JSON"))]
     fn resume_from(self, earlier: &Context) -> Self {
         #[cfg(feature = "json")]
         self.context.ledger().load(earlier.ledger().saved().into_values());
+        #[cfg(feature = "json")]
+        self.context
+            .ledger()
+            .state()
+            .wait_outcomes
+            .clone_from(&earlier.ledger().state().wait_outcomes);
         self
     }
 

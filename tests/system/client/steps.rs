@@ -1,4 +1,4 @@
-//! How a Rust attempt with steps ends: after a failure, a timeout or a shutdown.
+//! How a Rust attempt with steps ends: after a failure, a timeout, a wait or a shutdown.
 
 use std::future::{Future, pending};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_std::task::block_on;
 use futures::channel::oneshot;
 use futures::{FutureExt, try_join};
-use raftq::{Client, Context, Failure, Job, JobId, JobView, Status, StopReport, Worker};
+use raftq::{Client, Code, Context, Failure, Job, JobId, JobView, Status, StopReport, Worker};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -477,4 +477,42 @@ async fn retry_after_that_counts_as_a_retry_shares_the_limit_with_errors() {
     // An attempt repeats if its worker's lease expires.
     seen.dedup();
     assert_eq!(seen, ["1:3", "2:3", "3:3", "4:2", "5:1", "6:0"]);
+}
+
+async fn approved(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let (own_job, own_events, step) = (job.clone(), events.clone(), name.clone());
+    async_std::task::spawn(async move { own_events.step(&own_job, step, "!go").await });
+    events.until(&name).await;
+    let _cleanup = Cleanup(events.clone(), format!("!cleaned {name}"));
+    let answer = job.wait_for::<u32>("approval", HOUR).await?;
+    job.sleep("nap", Duration::from_millis(1)).await?;
+    let late = job.wait_for::<u32>("late", Duration::from_millis(1)).await?;
+    events.add(&format!("{name}: {answer:?}, {late:?}"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn waiting_job_finishes_its_running_step_and_resumes_with_the_signal() {
+    let ((_cluster, client), events) = (start("rust-waits"), Events::default());
+    let _running = Running::start(worker(&client, &events, approved));
+    let mut ids = Vec::new();
+    for queue in ["blocking", "q"] {
+        let job = Job::json(queue, &queue).unwrap().lease(HOUR).retries(0);
+        ids.push(submit(&client, job.kill_after(Duration::from_millis(1))).await);
+        events.until(&format!("!cleaned {queue}")).await;
+    }
+    events.add("!go");
+    for id in ids {
+        let status = async || client.get(id).await.unwrap().status;
+        until("the job waits", async || status().await == Status::Pending).await;
+        assert_eq!(saved(&client, id).await.len(), 1);
+        assert!(!client.send(id, "approval", &7).await.unwrap().duplicate);
+        assert_eq!(finished(&client, id).await.status, Status::Completed);
+        assert!(client.send(id, "approval", &7).await.unwrap().duplicate);
+        for (name, code) in [("approval", Code::AlreadyExists), ("late", Code::FailedPrecondition)]
+        {
+            assert_eq!(client.send(id, name, &8).await.unwrap_err().refusal().unwrap().code, code);
+        }
+    }
+    assert_eq!(events.effects(), ["blocking", "blocking: Some(7), None", "q", "q: Some(7), None"]);
 }

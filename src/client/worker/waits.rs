@@ -1,0 +1,299 @@
+//! Durable sleeps and waits for signals, during which a job holds no slot.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use crate::client::client::{Client, unexpected_reply};
+use crate::client::clock;
+use crate::client::inputs::InputSource;
+use crate::client::json::decode;
+use crate::client::worker::checkpoints::attempt_ended_error;
+use crate::client::worker::context::Context;
+use crate::client::worker::failure::Failure;
+use crate::jobs::signals::{SignalState, WaitRequest};
+use crate::tasks;
+use crate::wire::message::{Reply, Request};
+
+/// Excludes other waits of the attempt until this value is dropped.
+struct WaitCall(Context);
+
+impl Drop for WaitCall {
+    fn drop(&mut self) {
+        self.0.scope().seal().end_call();
+    }
+}
+
+impl Context {
+    /// Suspends the job for `duration`, counted from the first call with this name. A signal with
+    /// that name ends the sleep early. **The handler then starts again from the top,** as
+    /// [`Context::wait_for`] describes.
+    ///
+    /// # Errors
+    /// As for [`Context::wait_for`].
+    pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Failure> {
+        self.wait(WaitRequest { sleep: true, ..self.build_wait(name, duration) }).await.map(drop)
+    }
+
+    /// Returns the value that [`Client::send`] has sent to this job under `name`, or `None` if none
+    /// arrived within `timeout` of the first call. Requires cluster level 11.
+    ///
+    /// Until then, this returns a failure that suspends the job: pass it on with `?`. The job holds
+    /// no slot and uses no retry. **When it wakes, its handler starts again from the top,** so put
+    /// every effect in a [step](Context::step).
+    ///
+    /// A suspended attempt starts no further step, and its result is discarded. Steps that are
+    /// already running finish, and only their final errors fail the job. Run them beside a wait
+    /// with `join!`, because `try_join!` drops them. A blocking handler can use any `block_on`.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use raftq::{Context, Failure};
+    ///
+    /// async fn is_approved(job: Context) -> Result<bool, Failure> {
+    ///     let answer = job.wait_for("approval", Duration::from_secs(3 * 86_400)).await?;
+    ///     Ok(answer.unwrap_or(false))
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// The suspension. A final failure if the value does not match `T`, if the name is invalid or
+    /// was already awaited in this attempt, inside a step, during another wait, or in an
+    /// at-most-once job. While the cluster is unavailable, the call waits.
+    pub async fn wait_for<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<T>, Failure> {
+        let value = self.wait(self.build_wait(name, timeout)).await?;
+        value.map(|value| decode(&value)).transpose().map_err(|why| {
+            Failure::final_(format!(
+                "the signal {name:?} does not match its type: {why}. To send another value, first \
+                 run `raftq dead retry --restart`"
+            ))
+        })
+    }
+
+    fn build_wait(&self, name: &str, timeout: Duration) -> WaitRequest {
+        WaitRequest {
+            job: self.id(),
+            fence: self.fence(),
+            name: name.into(),
+            timeout_ms: clock::ceil_ms(timeout),
+            sleep: false,
+            stop: false,
+            call: fastrand::u64(1..),
+        }
+    }
+
+    /// Returns the signal's value, or `None` after the deadline.
+    async fn wait(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+        if let Some(why) = self.misuse_error(&wait) {
+            return Err(Failure::final_(why));
+        }
+        self.scope().seal().begin_call(&wait.name)?;
+        let call = WaitCall(self.clone());
+        // Two joined waits must be rejected even if the first one has its outcome at once.
+        async_std::task::yield_now().await;
+        if self.is_abandoned() || self.scope().has_returned() {
+            return Err(attempt_ended_error());
+        }
+        if !self.ledger().state().awaited.insert(wait.name.to_string()) {
+            return Err(Failure::final_(format!(
+                "the name {:?} is used twice in this attempt: give each wait its own name",
+                wait.name
+            )));
+        }
+        self.load_wait_outcomes().await;
+        if let Some(outcome) = self.ledger().wait_outcome(&wait.name, wait.sleep) {
+            return Ok(outcome);
+        }
+        let InputSource::Cluster(client) = self.source().clone() else {
+            // A test's next attempt begins after the deadline.
+            self.ledger().set_wait_outcome(&wait.name, wait.sleep, None);
+            return match wait.timeout_ms {
+                0 => Ok(None),
+                _ => Err(self.scope().seal().suspend(&wait.name)),
+            };
+        };
+        // The attempt must learn that it is sealed, even if this future is dropped.
+        let unfinished = self.scope().begin_save();
+        let request = async move {
+            let result = call.0.request_wait(&client, wait).await;
+            drop((call, unfinished));
+            result
+        };
+        tasks::spawn(request).await
+    }
+
+    fn misuse_error(&self, wait: &WaitRequest) -> Option<String> {
+        let name = &wait.name;
+        if self.scope().is_inside_step() {
+            Some(format!("cannot wait for {name:?} inside a step: wait before or after the step"))
+        } else if self.is_at_most_once() {
+            Some(format!("an at-most-once job cannot wait for {name:?}: it would start again"))
+        } else {
+            wait.validation_error()
+        }
+    }
+
+    /// Reads the outcomes of earlier waits once, so that replaying them writes nothing to the log.
+    /// If the read fails, each wait asks for its own outcome.
+    async fn load_wait_outcomes(&self) {
+        let InputSource::Cluster(client) = self.source() else { return };
+        if !self.has_checkpoints() || self.ledger().state().awaited.len() > 1 {
+            return;
+        }
+        let read =
+            Request::ReadCheckpoints { id: self.id(), fence: Some(self.fence()), name: None };
+        let Ok(Reply::Checkpoints(listing)) = client.request(read).await else { return };
+        for signal in listing.signals {
+            if matches!(signal.state, SignalState::Received | SignalState::TimedOut) {
+                self.ledger().set_wait_outcome(&signal.name, signal.sleep, signal.value);
+            }
+        }
+    }
+
+    async fn request_wait(
+        &self,
+        client: &Client,
+        wait: WaitRequest,
+    ) -> Result<Option<Bytes>, Failure> {
+        let reply =
+            self.request_until_decided(client, Request::WaitForSignal(Box::new(wait))).await?;
+        let Reply::WaitState(signal) = reply else { return Err(unexpected_reply().into()) };
+        match signal.state {
+            SignalState::Received | SignalState::TimedOut => {
+                self.ledger().state().has_progress = true;
+                Ok(signal.value)
+            }
+            SignalState::Open => Err(self.scope().seal().suspend(&signal.name)),
+            SignalState::Unread => Err(unexpected_reply().into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::oneshot;
+    use futures::future::{join, ready};
+
+    use super::*;
+    use crate::client::job::Job;
+    use crate::client::worker::handler::{AttemptResult, to_verdict};
+    use crate::client::worker::test_attempt::TestAttempt;
+    use crate::jobs::next_step::NextStep;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    fn first_attempt() -> TestAttempt {
+        TestAttempt::new(Job::payload("q", "")).unwrap()
+    }
+
+    /// Returns what a worker would report.
+    fn report(
+        attempt: &TestAttempt,
+        handler: impl AsyncFnOnce(Context) -> Result<(), Failure>,
+    ) -> AttemptResult {
+        let handling =
+            async { to_verdict(handler(attempt.context()).await.map(|()| Bytes::new())) };
+        tasks::block_on(attempt.context().scope().run(handling))
+    }
+
+    async fn step(job: &Context, name: &str) -> Result<(), Failure> {
+        job.step(name, || ready(Ok::<_, Failure>(()))).await
+    }
+
+    #[test]
+    fn test_attempt_suspends_until_a_signal_or_its_next_attempt() {
+        let run = |attempt: &TestAttempt| {
+            let job = attempt.context();
+            let result = tasks::block_on(async {
+                assert_eq!(job.wait_for::<bool>("poll", Duration::ZERO).await, Ok(None));
+                job.sleep("nap", DAY).await?;
+                job.wait_for::<bool>("approval", DAY).await
+            });
+            result.ok().ok_or_else(|| attempt.waiting_for().unwrap())
+        };
+        for answer in [None, Some(true)] {
+            let attempt = first_attempt();
+            assert_eq!(run(&attempt), Err("nap".into()));
+            let mut attempt = attempt.attempt(2);
+            assert_eq!(run(&attempt), Err("approval".into()));
+            if let Some(answer) = answer {
+                attempt = attempt.signal("approval", &answer);
+            }
+            assert_eq!(run(&attempt.attempt(3)), Ok(answer));
+        }
+        assert_eq!(
+            run(&first_attempt().signal("nap", &()).signal("approval", &false)),
+            Ok(Some(false))
+        );
+    }
+
+    #[test]
+    fn ignored_suspension_starts_nothing_and_discards_the_result() {
+        for result in [Ok(()), Err(Failure::final_("no")), Err(Failure::hold_group(DAY, "no"))] {
+            let attempt = first_attempt().signal("other", &());
+            let (verdict, next) = report(&attempt, async |job| {
+                let mut cursor = job.cursor("rows", 0_u8).await.unwrap();
+                job.step("earlier", || ready(Err::<(), _>(Failure::final_("no"))))
+                    .await
+                    .unwrap_err();
+                let suspension = Err(job.sleep("nap", DAY).await.unwrap_err());
+                assert_eq!(step(&job, "undo").await, suspension);
+                assert_eq!(cursor.save(1).await, suspension);
+                assert_eq!(job.sleep("other", DAY).await, suspension);
+                result
+            });
+            assert_eq!((verdict.completed, next), (false, NextStep::Usual));
+            assert!(attempt.context().ledger().saved().is_empty());
+        }
+    }
+
+    #[test]
+    fn running_step_finishes_and_only_its_final_error_outranks_the_wait() {
+        for (result, expected) in [
+            (Ok(()), NextStep::Usual),
+            (Err(Failure::retry_after(DAY, "no")), NextStep::Usual),
+            (Err(Failure::final_("no")), NextStep::Final),
+        ] {
+            let (attempt, (seal, sealed)) = (first_attempt(), oneshot::channel());
+            let (_, next) = report(&attempt, async |job| {
+                let slow = job.step("slow", || async {
+                    sealed.await.unwrap();
+                    step(&job, "nested").await.and(result.clone())
+                });
+                let wait =
+                    async { job.sleep("nap", DAY).await.inspect_err(|_| seal.send(()).unwrap()) };
+                join(slow, wait).await.1
+            });
+            assert_eq!((next, attempt.saved::<()>("slow")), (expected, result.ok()));
+        }
+    }
+
+    #[test]
+    fn misuse_and_values_of_another_type_are_final() {
+        let prepared = || first_attempt().signal("a", "true");
+        let both = async |job: Context| {
+            let (first, second) = join(job.sleep("a", DAY), job.sleep("b", DAY)).await;
+            first.and(second)
+        };
+        let once = TestAttempt::new(Job::payload("q", "").at_most_once()).unwrap();
+        let reports = [
+            report(&prepared(), both),
+            report(&first_attempt(), both),
+            report(&prepared(), async |job| job.wait_for::<bool>("a", DAY).await.map(drop)),
+            report(&prepared(), async |job| job.step("outer", || job.sleep("a", DAY)).await),
+            report(&prepared(), async |job| {
+                job.sleep("a", DAY).await.and(job.sleep("a", DAY).await)
+            }),
+            report(&prepared(), async |job| job.sleep("", DAY).await),
+            report(&prepared(), async |job| job.sleep("b", Duration::MAX).await),
+            report(&once, async |job| job.sleep("a", DAY).await),
+        ];
+        assert_eq!(reports.map(|(_, next)| next), [NextStep::Final; 8]);
+    }
+}
