@@ -167,10 +167,20 @@ pub enum Bug {
     ReservationPinned,
     /// Retention purges the elements of an array although a job still waits for that array.
     ElementPurgedEarly,
+    /// A user may change another user's command.
+    OwnerUnchecked,
+    /// A retried element starts regardless of its array's limit.
+    ArrayLimitIgnoresRetry,
+    /// A group with an exception follows the rule for all groups.
+    GroupExceptionIgnored,
+    /// A signal that arrives while the attempt is ending does not end the wait.
+    SignalLosesWakeUp,
+    /// A signal is accepted after its wait has timed out, so the wait has two outcomes.
+    SignalAfterTimeout,
 }
 
 impl Bug {
-    pub const ALL: [Self; 75] = [
+    pub const ALL: [Self; 80] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -246,6 +256,11 @@ impl Bug {
         Self::StaleStepsReplayed,
         Self::ReservationPinned,
         Self::ElementPurgedEarly,
+        Self::OwnerUnchecked,
+        Self::ArrayLimitIgnoresRetry,
+        Self::GroupExceptionIgnored,
+        Self::SignalLosesWakeUp,
+        Self::SignalAfterTimeout,
     ];
 
     #[must_use]
@@ -326,6 +341,11 @@ impl Bug {
             Self::LaggingVoterIgnored => "lagging-voter-ignored",
             Self::StaleStepsReplayed => "stale-steps-replayed",
             Self::ElementPurgedEarly => "element-purged-early",
+            Self::OwnerUnchecked => "owner-unchecked",
+            Self::ArrayLimitIgnoresRetry => "array-limit-ignores-retry",
+            Self::GroupExceptionIgnored => "group-exception-ignored",
+            Self::SignalLosesWakeUp => "signal-loses-wake-up",
+            Self::SignalAfterTimeout => "signal-after-timeout",
         }
     }
 }

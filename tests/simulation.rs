@@ -112,6 +112,11 @@ fn random_link_fault_trials_pass_on_three_and_five_nodes() {
     sim(&format!("--trial random-links --seed {seed} --minutes {minutes}"));
 }
 
+#[test]
+fn owners_limits_and_waits_hold_under_faults() {
+    sim("--trial random-scenarios --seed 0 --minutes 10");
+}
+
 /// Declares a test for each of the other workloads in `src/sim/trials.rs`.
 macro_rules! trials {
     ($($test:ident: $trial:literal,)*) => {$(

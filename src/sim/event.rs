@@ -27,13 +27,15 @@ pub(super) enum Caller {
     TokenUser(Option<TokenId>),
     /// The client that runs during a lasting condition or a scenario.
     Submitter,
+    /// That client, with this credential.
+    SubmitterWith(Option<TokenId>),
 }
 
 impl Requester {
     pub(super) fn credential(&self) -> Option<TokenId> {
         match self.caller {
             Caller::Actor(_) | Caller::Submitter => None,
-            Caller::TokenUser(credential) => credential,
+            Caller::TokenUser(credential) | Caller::SubmitterWith(credential) => credential,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::sim::violation::Violation;
 use crate::sim::world::{Plan, World};
 use crate::sim::{hosts, links, scenarios};
 
-/// Runs the trial of this name, if there is one. Only `random-links` uses `seed` and `minutes`.
+/// Runs the trial of this name, if there is one. Only the random ones use `seed` and `minutes`.
 pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Violation>> {
     Some(match name {
         "lease-coverage" => check_lease_coverage(),
@@ -20,6 +20,7 @@ pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Viol
         "host-conditions" => hosts::run_every_condition(),
         "link-states" => matrix::run_every_combination(),
         "random-links" => links::run_random(seed, minutes),
+        "random-scenarios" => scenarios::run_random(seed, minutes),
         "slow-link" => links::run_seeds(4, &bandwidth::run_very_slow_links),
         "full-uplink" => links::run_seeds(6, &bandwidth::restart_on_shared_uplink),
         "slow-follower" => links::run_seeds(10, &bandwidth::run_slow_follower),

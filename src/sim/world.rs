@@ -518,7 +518,9 @@ impl World {
             (Caller::TokenUser(_), Some(access)) => {
                 access.user.calls.answered(corr, reply, self.now)
             }
-            (Caller::Submitter, _) => self.submitter_replies.push((corr, reply)),
+            (Caller::Submitter | Caller::SubmitterWith(_), _) => {
+                self.submitter_replies.push((corr, reply))
+            }
             (Caller::TokenUser(_), None) => unreachable!("this world has no token user"),
         }
         self.schedule_actor_run();
@@ -700,7 +702,7 @@ impl World {
     }
 
     /// Explains the leader's first few unfinished jobs, one per line.
-    fn describe_unfinished(&self) -> String {
+    pub(super) fn describe_unfinished(&self) -> String {
         let Some(machine) = self.leader_machine() else { return String::new() };
         let list = |status| {
             machine.list(&Filter { status: Some(status), limit: 8, ..Filter::default() }).0

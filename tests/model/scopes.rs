@@ -319,6 +319,11 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::RetryDiscardsSteps
         | Bug::StaleStepsReplayed
         | Bug::ElementPurgedEarly
+        | Bug::OwnerUnchecked
+        | Bug::ArrayLimitIgnoresRetry
+        | Bug::GroupExceptionIgnored
+        | Bug::SignalLosesWakeUp
+        | Bug::SignalAfterTimeout
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps

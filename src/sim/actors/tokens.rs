@@ -290,7 +290,7 @@ impl TokenUser {
     }
 }
 
-fn random_token_id(rng: &mut Rng) -> TokenId {
+pub(in crate::sim) fn random_token_id(rng: &mut Rng) -> TokenId {
     let text: String = (0..TOKEN_ID_CHARS).map(|_| rng.lowercase()).collect();
     text.parse().expect("lower-case letters are a valid token id")
 }

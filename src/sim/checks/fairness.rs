@@ -77,6 +77,10 @@ impl FairnessWatch {
             // Suspects and sized jobs have turns of their own.
             return Ok(());
         }
+        if waiting.queue == started.queue && waiting.owner().and(started.owner()).is_some() {
+            // Among owners, the number of running jobs comes before the turn.
+            return Ok(());
+        }
         let rival = match waiting.queue == started.queue {
             true => Rival::Group(started.group().cloned(), started.class()),
             false => Rival::Queue(started.queue.clone()),

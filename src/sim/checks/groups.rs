@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Event, StatusUpdate};
-use crate::jobs::groups::GroupRules;
+use crate::jobs::groups::{ExceptionChange, GroupRules};
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
+use crate::jobs::queue_rules::Rate;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::sim::checks::ordering::OrderWatch;
@@ -59,7 +60,10 @@ pub(super) struct GroupWatch {
     /// The unfinished jobs that have a group or a unique key.
     unfinished: BTreeSet<JobId>,
     rules: BTreeMap<QueueName, GroupRules>,
-    /// Each group's last start under its queue's current rate.
+    /// The exceptions, which replace the limit or the rate in `rules`.
+    own_limits: BTreeMap<Key, Option<u32>>,
+    own_rates: BTreeMap<Key, Option<Rate>>,
+    /// Each group's last start under its current rate.
     last_start: BTreeMap<Key, Millis>,
     held_until: BTreeMap<Key, Millis>,
     /// The requested retry time of each job.
@@ -74,6 +78,37 @@ impl GroupWatch {
             .queues()
             .filter_map(|(name, it)| Some((name.clone(), it.rules.as_ref()?.per_group)));
         *self = Self { rules: rules.collect_map(), ..Self::default() };
+        for (queue, _) in machine.queues() {
+            for it in machine.groups(queue, 0).exceptions {
+                let key = (queue.clone(), it.group);
+                self.own_limits.extend(it.overrides_limit.then(|| (key.clone(), it.limit)));
+                self.own_rates.extend(it.overrides_rate.then_some((key, it.rate)));
+            }
+        }
+    }
+
+    pub(super) fn has_exceptions(&self, queue: &QueueName) -> bool {
+        self.own_limits.keys().chain(self.own_rates.keys()).any(|(other, _)| other == queue)
+    }
+
+    fn rules_of(&self, key: &Key) -> GroupRules {
+        let all = self.rules.get(&key.0).copied().unwrap_or_default();
+        let limit = self.own_limits.get(key).copied().unwrap_or(all.limit);
+        let rate = self.own_rates.get(key).copied().unwrap_or(all.rate);
+        GroupRules { limit, ordered: all.ordered && limit.is_some(), rate }
+    }
+
+    fn change_exception(&mut self, key: &Key, change: ExceptionChange) {
+        let former_rate = self.rules_of(key).rate;
+        match change {
+            ExceptionChange::Limit(limit) => _ = self.own_limits.insert(key.clone(), limit),
+            ExceptionChange::DefaultLimit => _ = self.own_limits.remove(key),
+            ExceptionChange::Rate(rate) => _ = self.own_rates.insert(key.clone(), rate),
+            ExceptionChange::DefaultRate => _ = self.own_rates.remove(key),
+        }
+        if self.rules_of(key).rate != former_rate {
+            self.last_start.remove(key);
+        }
     }
 
     /// Call this whenever a job may have changed its status.
@@ -96,9 +131,13 @@ impl GroupWatch {
         if let Command::ChangeGroupRules(queue, change) = command {
             let rules = self.rules.entry(queue.clone()).or_default();
             if rules.changed(*change).rate != rules.rate {
-                self.last_start.retain(|(other, _), _| other != queue);
+                self.last_start
+                    .retain(|key, _| key.0 != *queue || self.own_rates.contains_key(key));
             }
             *rules = rules.changed(*change);
+        }
+        if let Command::ChangeGroupException(queue, group, change) = command {
+            self.change_exception(&(queue.clone(), group.clone()), *change);
         }
         if let Command::RunNow(ids) = command {
             let jobs = ids.iter().filter_map(|id| machine.job(*id));
@@ -201,7 +240,7 @@ impl GroupWatch {
         key: &Key,
         order: &OrderWatch,
     ) -> Result<(), String> {
-        let (now, rules) = (machine.now(), self.rules.get(&job.queue).copied().unwrap_or_default());
+        let (now, rules) = (machine.now(), self.rules_of(key));
         if self.held_until.get(key).is_some_and(|until| *until > now) {
             return Err("is on hold".into());
         }

@@ -1,5 +1,6 @@
 //! The invariants that are checked after every step and at the end of each round.
 
+mod array_limits;
 pub(super) mod bounded;
 mod bulk;
 pub(super) mod checkpoints;
@@ -17,6 +18,7 @@ pub mod reference;
 pub mod rereads;
 mod resources;
 pub(super) mod revocations;
+mod signals;
 mod stale_inputs;
 pub(super) mod worker_conduct;
 pub(super) mod worker_leases;

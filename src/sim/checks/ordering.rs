@@ -19,14 +19,14 @@ use crate::sim::actors::workflows::is_workflow;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, JobId, Level, Millis};
 
-/// The default grace period for stopping, plus one lease. No simulated job sets its own grace
+/// The default grace period for stopping, plus one lease. No simulated job sets another grace
 /// period.
 const GRACE_MS: u64 = 8000;
 
 /// The state before a command, for comparison with the state after it.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct PriorState {
-    /// The running jobs that the command cancels or expires.
+    /// The running jobs that the command may cancel, expire or suspend.
     running: Vec<Arc<Job>>,
     rules: Option<Rules>,
 }
@@ -44,6 +44,9 @@ impl PriorState {
                 running: all.iter().filter_map(|(id, _)| running(id)).collect(),
                 rules: None,
             },
+            Command::WaitForSignal(wait) => {
+                Self { running: running(&wait.job).into_iter().collect(), rules: None }
+            }
             Command::ChangeQueue(queue, _) => {
                 Self { running: Vec::new(), rules: machine.rules(queue).copied() }
             }
@@ -101,7 +104,7 @@ impl OrderWatch {
             Command::ReleaseJob(release) => {
                 release.jobs.iter().for_each(|(id, fence)| confirm(*id, *fence))
             }
-            Command::CancelJob(_) | Command::ExpireAttempts(_) => {
+            Command::CancelJob(_) | Command::ExpireAttempts(_) | Command::WaitForSignal(_) => {
                 if matches!(command, Command::ExpireAttempts(_)) {
                     check_no_early_timeouts(machine, &before.running)?;
                 }

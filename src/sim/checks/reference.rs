@@ -19,6 +19,7 @@ use crate::replica::core::Replica;
 use crate::replica::membership::level;
 use crate::sim::actors::crons::CronWatch;
 use crate::sim::actors::watcher::Told;
+use crate::sim::checks::array_limits;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::checkpoints::{CheckpointWatch, StepEvent, running_fences};
@@ -28,6 +29,7 @@ use crate::sim::checks::inputs::InputWatch;
 use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
 use crate::sim::checks::ordering::{OrderWatch, PriorState};
 use crate::sim::checks::resources::ResourceWatch;
+use crate::sim::checks::signals::SignalWatch;
 use crate::sim::checks::stale_inputs::StaleInputWatch;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
@@ -103,6 +105,8 @@ pub struct Reference {
     machine: Machine,
     line: BTreeMap<u64, Waiting>,
     held: BTreeSet<JobId>,
+    /// The members of batches in `line`. An array's limit may hold one again without an event.
+    ready_members: BTreeSet<JobId>,
     /// The last index at which each queue had rules. A queue with rules may withhold ready jobs.
     last_rules_index: BTreeMap<QueueName, Index>,
     /// The same for the rules for groups.
@@ -133,6 +137,7 @@ pub struct Reference {
     leases: LeaseWatch,
     resources: ResourceWatch,
     checkpoints: CheckpointWatch,
+    signals: SignalWatch,
     stale_inputs: StaleInputWatch,
 }
 
@@ -244,7 +249,9 @@ impl Reference {
                     let bulk =
                         BulkStep::before_entry(&self.machine, command, &mut self.bulk_comparisons)?;
                     let running = running_fences(&self.machine, command);
+                    self.signals.before_entry(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
+                    self.signals.on_applied(&self.machine, command, &applied.outcome)?;
                     self.checkpoints.on_applied(&self.machine, command, &running, &applied)?;
                     self.stale_inputs.on_applied(&self.machine, &applied.events)?;
                     bulk.check_no_premature_starts(&self.machine, &applied.events)?;
@@ -254,6 +261,7 @@ impl Reference {
                     self.order.check_assignments(&self.machine, &applied.events, &self.members)?;
                     self.groups.on_applied(&self.machine, command, failures)?;
                     self.groups.check_assignments(&self.machine, &applied.events, &self.order)?;
+                    array_limits::check_assignments(&self.machine, &applied.events, &self.order)?;
                     self.reposition_affected_jobs(command, entry.index);
                     bulk.jobs().for_each(|job| self.update_ready_position(job, entry.index));
                     self.event_history.push(
@@ -261,7 +269,7 @@ impl Reference {
                         self.machine.applied_wall_time(),
                         applied.changes,
                     );
-                    self.enqueue_unheld_jobs(entry.index);
+                    self.update_held_jobs(entry.index);
                     self.check_dependencies()?;
                     if let Command::AssignJob(pairs) = command {
                         self.last_assignment_index
@@ -396,18 +404,20 @@ impl Reference {
     /// Adopts a machine's state without checking it.
     fn reset_to(&mut self, machine: &Machine) {
         self.machine = machine.clone();
+        self.groups.reset_to(machine);
         self.event_history.jump(self.machine.applied_index());
         self.record_rules(self.machine.applied_index());
         self.line.clear();
         self.held.clear();
+        self.ready_members.clear();
         self.members.clear();
         self.order.reset();
         self.leases.reset_to(machine);
         self.resources.reset_to(machine);
         self.checkpoints.reset_to(machine);
+        self.signals = SignalWatch::default();
         self.inputs = InputWatch::default();
         self.stale_inputs = StaleInputWatch::default();
-        self.groups.reset_to(machine);
         self.fairness = FairnessWatch::default();
         for status in [Status::Pending, Status::Running] {
             let mut filter = Filter { status: Some(status), limit: PAGE, ..Filter::default() };
@@ -430,10 +440,12 @@ impl Reference {
         self.groups.track(job);
         if job.status != Status::Pending || job.is_held() {
             self.line.remove(&place);
+            self.ready_members.remove(&id);
             self.fairness.remove(id);
             self.resources.remove(id);
         } else {
             self.line.entry(place).or_insert(Waiting { job: id, since });
+            self.ready_members.extend(job.batch().map(|_| id));
         }
         match job.is_held() {
             true => self.held.insert(id),
@@ -441,11 +453,15 @@ impl Reference {
         };
     }
 
-    /// Moves jobs that are no longer held into `line`.
-    fn enqueue_unheld_jobs(&mut self, since: Index) {
+    /// Moves jobs that are no longer held into `line`, and those that are held again out of it.
+    fn update_held_jobs(&mut self, since: Index) {
         let is_held = |id: &JobId| self.machine.job(*id).is_some_and(|job| job.is_held());
-        let released: Vec<JobId> = self.held.iter().filter(|id| !is_held(id)).copied().collect();
-        for id in released {
+        let released = self.held.iter().filter(|id| !is_held(id));
+        let lost_place =
+            |id: &&JobId| self.machine.job(**id).is_some_and(|job| job.awaits_array_place());
+        let moved: Vec<JobId> =
+            released.chain(self.ready_members.iter().filter(lost_place)).copied().collect();
+        for id in moved {
             self.held.remove(&id);
             self.update_ready_position(id, since);
         }
@@ -463,7 +479,7 @@ impl Reference {
             {
                 self.last_rules_index.insert(name.clone(), index);
             }
-            if !rules.per_group.is_empty() {
+            if !rules.per_group.is_empty() || self.groups.has_exceptions(name) {
                 self.last_group_rules_index.insert(name.clone(), index);
             }
             let groups = self.machine.groups(name, usize::MAX).busiest;

@@ -1,14 +1,18 @@
-//! Short workloads that lead a healthy cluster into situations that random clients rarely reach.
+//! Short workloads that lead a cluster into situations that random clients rarely reach.
 //!
 //! Each scenario has its own cluster, so it does not affect the world that precedes it. A scenario
-//! only sends requests. The checks are those of every world.
+//! sends requests, and some inject faults. The checks of every world apply.
 
 mod bulk_operations;
 mod crashing_job;
 mod endless_job;
+mod limits;
 mod merged_array;
+mod owners;
+mod random_requests;
 mod reservation;
 mod retried_inputs;
+mod signals;
 
 use fastrand::Rng;
 
@@ -50,26 +54,57 @@ const WORKLOADS: [(&str, Workload); 6] = [
     ("a merged array", merged_array::run),
 ];
 
+const RANDOM_WORKLOADS: [(&str, Workload); 3] =
+    [("owners", owners::run), ("limits", limits::run), ("signals", signals::run)];
+
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.
 pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
     let mut seeds = Rng::with_seed(mix(0x7363_656e_6172_696f, plan.seed));
     let (mut trace, mut counts) = (0, LeaseCounts::default());
-    for (name, workload) in WORKLOADS {
-        let plan = Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() };
-        let mut scenario = Scenario { world: World::quiescent(plan), rng: seeds.fork() };
-        workload(&mut scenario).map_err(|why| {
-            format!("{why} (in the scenario of {name})\n{}", scenario.world.describe())
-        })?;
-        trace = mix(trace, scenario.world.report.trace);
-        counts.add(scenario.world.lease_counts());
+    for workload in WORKLOADS.into_iter().chain(RANDOM_WORKLOADS) {
+        let world = run_workload(workload, plan, &mut seeds)?;
+        trace = mix(trace, world.report.trace);
+        counts.add(world.lease_counts());
     }
     Ok((trace, counts))
 }
 
-/// A cluster without faults, and its only client.
+/// Repeats only the scenarios with random requests and faults, starting at `seed`.
+pub(super) fn run_random(mut seed: u64, minutes: u64) -> Result<(), Violation> {
+    let mut simulated_ms = 0;
+    while simulated_ms < minutes * 60_000 {
+        let plan = Plan { seed, nodes: 1 + seed % 3 * 2, groups: Groups::ALL, only: None };
+        let mut seeds = Rng::with_seed(seed);
+        for workload in RANDOM_WORKLOADS {
+            let world = run_workload(workload, &plan, &mut seeds);
+            simulated_ms +=
+                world.map_err(|why| format!("seed {seed}: {why}"))?.report().simulated_ms;
+        }
+        seed = seed.wrapping_add(1);
+    }
+    Ok(())
+}
+
+fn run_workload(
+    (name, workload): (&str, Workload),
+    plan: &Plan,
+    seeds: &mut Rng,
+) -> Result<World, Violation> {
+    let world =
+        World::quiescent(Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() });
+    let mut scenario = Scenario { world, rng: seeds.fork(), faults: plan.groups };
+    workload(&mut scenario).map_err(|why| {
+        format!("{why} (in the scenario of {name})\n{}", scenario.world.describe())
+    })?;
+    Ok(scenario.world)
+}
+
+/// A cluster without scheduled faults, and its only client.
 struct Scenario {
     world: World,
     rng: Rng,
+    /// The kinds of faults that the scenario may inject.
+    faults: Groups,
 }
 
 impl Scenario {
@@ -126,8 +161,12 @@ impl Scenario {
         self.world.run_for(POLL_MS)
     }
 
+    fn new_id(&mut self) -> JobId {
+        JobId::new(Millis(self.world.now), self.rng.u128(..))
+    }
+
     fn submit(&mut self, to: &str, body: Body, options: Options) -> Result<JobId, Violation> {
-        let id = JobId::new(Millis(self.world.now), self.rng.u128(..));
+        let id = self.new_id();
         let job = NewJob { id, queue: queue(to), body, options: Options::shared(options) };
         self.call(Request::SubmitJob(job)).map(|()| id)
     }
