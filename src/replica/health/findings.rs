@@ -41,6 +41,7 @@ impl<W> Replica<W> {
                 self.node_clock_skew_finding(id),
                 self.outdated_address_finding(member),
                 self.lag_finding(member).filter(|_| !is_explained),
+                self.admin_commands_finding(id),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
         }
@@ -56,6 +57,20 @@ impl<W> Replica<W> {
         }
         collections::sort_by_key(&mut health.findings, |finding| !finding.is_problem);
         health
+    }
+
+    /// Reports a node on which any submitter's command can bypass the rules for owners.
+    fn admin_commands_finding(&self, id: NodeId) -> Option<Finding> {
+        let applies =
+            self.machine.keys().records_owners() && self.condition_of(id)?.commands_are_admins;
+        applies.then(|| {
+            let cause = format!(
+                "Node {id} runs commands as its own user, so they are admins and can change \
+                 everybody's jobs."
+            );
+            let remedy = "Start that node with --run-as USER, or with --slots 0.";
+            Finding::warning(kinds::COMMANDS_ARE_ADMINS, Some(id), cause, remedy)
+        })
     }
 
     fn is_recent(&self, at: Option<Ticks>) -> bool {

@@ -51,6 +51,7 @@ pub(super) struct HealthState {
     handover: Option<(Handover, Ticks)>,
     /// When this leader first saw each responsive voter lag, among those that still do.
     lagging_since: BTreeMap<NodeId, Ticks>,
+    commands_are_admins: bool,
 }
 
 impl HealthState {
@@ -77,6 +78,11 @@ impl<W> Replica<W> {
             // Until the leader knows of this link, it lets no other node stop.
             self.report_condition();
         }
+    }
+
+    /// Records whether this node runs commands as its own user.
+    pub(crate) fn set_commands_are_admins(&mut self, are_admins: bool) {
+        self.health.commands_are_admins = are_admins;
     }
 
     /// Tells the other nodes at once that this node has stopped leading.
@@ -108,6 +114,7 @@ impl<W> Replica<W> {
         Condition {
             links: Some(self.own_link_report()),
             handover: handover.map(|(handover, _)| handover.clone()),
+            commands_are_admins: self.health.commands_are_admins,
             wall_ms: self.wall,
             sync_ms: self.raft.min_recent_sync_ticks() * TICK_MS,
             writing_ms: self.raft.current_write_ticks() * TICK_MS,

@@ -36,6 +36,7 @@ pub(crate) mod kinds {
         pub(crate) const SATURATED: &str = "saturated";
         pub(crate) const CLOCK_WRONG: &str = "clock_wrong";
         pub(crate) const TIME_WRONG: &str = "time_wrong";
+        pub(crate) const COMMANDS_ARE_ADMINS: &str = "commands_are_admins";
     }
 }
 
@@ -64,6 +65,13 @@ impl Finding {
 
     pub(crate) fn warning(kind: &str, node: Option<NodeId>, cause: String, remedy: &str) -> Self {
         Self { is_problem: false, ..Self::problem(kind, node, cause, remedy) }
+    }
+
+    /// Returns whether this concerns a setting that may be deliberate. Such a finding is listed,
+    /// but raises no alert.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_advice(&self) -> bool {
+        self.kind == kinds::COMMANDS_ARE_ADMINS
     }
 
     #[cfg(feature = "server")]

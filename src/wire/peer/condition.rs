@@ -23,6 +23,9 @@ pub(crate) struct Condition {
     pub(crate) links: Option<Links>,
     /// Present for a few seconds after the node has stopped leading.
     pub(crate) handover: Option<Handover>,
+    /// The node runs commands as its own user. Nodes up to 0.5.0 omit this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) commands_are_admins: bool,
 }
 
 /// What reaches a node, and what it knows of the cluster's progress.
