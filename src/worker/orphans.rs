@@ -27,6 +27,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of scans after that timeout. They continue only while they find new processes.
 const LATE_SCANS_MAX: u32 = 8;
 
+/// Processes that are nested more deeply are killed in any order.
+const DEPTH_MAX: usize = 32;
+
 /// Maximum interval between scans.
 const SCAN_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 
@@ -116,7 +119,7 @@ fn kill_matching_before_deadline(deadline: Moment, has: impl Fn(Pid) -> bool) ->
             return Some(killed.len());
         }
         let (count, killed_before, mut last) = (found.len(), killed.len(), None);
-        for pid in found {
+        for pid in parents_first(found) {
             // Open a pidfd and check again before the kill, in case the pid was reused.
             let process = pidfd_open(pid, PidfdFlags::empty());
             if process.as_ref().is_err_and(|error| !is_syscall_unavailable(*error)) || !has(pid) {
@@ -145,6 +148,21 @@ fn kill_matching_before_deadline(deadline: Moment, has: impl Fn(Pid) -> bool) ->
             log::debug!("cannot wait for a killed process: {error}");
         }
     }
+}
+
+/// Orders processes for killing. A shell that outlives its child runs its next line, which may be
+/// the one after `raftq wait-for`. The order of pids is not enough, because they wrap around.
+fn parents_first(mut pids: Vec<Pid>) -> Vec<Pid> {
+    let parents = pids
+        .iter()
+        .filter_map(|pid| Some((pid.as_raw_pid(), proc::stat(*pid)?.parent)))
+        .collect_map();
+    crate::collections::sort_by_key(&mut pids, |pid| {
+        let ancestors =
+            std::iter::successors(Some(pid.as_raw_pid()), |it| parents.get(it).copied());
+        ancestors.take(DEPTH_MAX).count()
+    });
+    pids
 }
 
 /// Kills the processes left over from the previous run on this data directory. Such processes can
@@ -219,6 +237,16 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
 
     use super::*;
+
+    #[test]
+    fn parents_are_killed_before_their_children() {
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let (parent, pid) = (getpid(), Pid::from_child(&child));
+        let ordered = parents_first(vec![pid, parent]);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(ordered, [parent, pid]);
+    }
 
     #[test]
     fn matching_process_is_killed_even_after_the_scan_deadline() {

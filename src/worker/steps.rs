@@ -8,7 +8,7 @@ use crate::worker::proc;
 
 /// The process name of `raftq step` while its command runs or its result is being saved. It
 /// must not contain `raftq`, or `pkill -HUP raftq` would end the step.
-const RUNNING_NAME: &CStr = c"running-step";
+pub(super) const RUNNING_NAME: &CStr = c"running-step";
 
 /// Maximum number of processes in a scan.
 const PROCESSES_MAX: usize = 4096;

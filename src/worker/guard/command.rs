@@ -159,6 +159,10 @@ fn supervise(
     if was_asked_to_end(&verdict) && table.lock().kill_reason(fence).is_none() {
         channels.notifier.wait_for_signal_report();
     }
+    // A script that is stopped, for example for a wait, often exits just before its children.
+    if table.lock().kill_reason(fence) == Some(KillReason::Ordered) {
+        return verdict;
+    }
     note_leftovers_in_verdict(&left, fence, verdict)
 }
 

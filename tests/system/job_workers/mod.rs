@@ -21,5 +21,6 @@ mod runner;
 mod selection;
 mod sqlite_fence;
 mod stops;
+mod waits;
 mod whole_output;
 mod world;
