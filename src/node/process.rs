@@ -62,6 +62,7 @@ use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
 use crate::worker::orphans::end_survivors;
 use crate::worker::output_files::Janitor;
+use crate::worker::owner_accounts;
 use crate::worker::runner::{self, Jobs, Runner};
 use crate::worker::stop_signals;
 use crate::worker::user::User;
@@ -92,11 +93,16 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// logged and determines the exit code.
 #[must_use]
 pub fn run(config: Config) -> i32 {
-    run_with(config, false, &EquipmentArgs::default())
+    run_with(config, false, &EquipmentArgs::default(), None)
 }
 
 /// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid.
-pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &EquipmentArgs) -> i32 {
+pub(crate) fn run_with(
+    config: Config,
+    requires_token: bool,
+    equipment: &EquipmentArgs,
+    owner_group: Option<String>,
+) -> i32 {
     let notifier = Notifier::start();
     let files = file_limit::raise_limit();
     huge_pages::turn_off();
@@ -107,7 +113,9 @@ pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &Equipme
         config.slots,
     )
     .map_err(Stop::Fault)
-    .and_then(|connections_max| Node::start(config, requires_token, equipment, connections_max));
+    .and_then(|connections_max| {
+        Node::start(config, requires_token, equipment, owner_group, connections_max)
+    });
     match started {
         Ok(node) => node.run(&notifier),
         Err(why) => {
@@ -254,6 +262,8 @@ fn start_replica(
         seed: fastrand::u128(..),
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
+    replica
+        .set_commands_are_admins(config.slots > 0 && command_user_if_different(config).is_none());
     let [former_bytes, _newest] = storage.snapshots().two_newest_sizes();
     replica.record_previous_snapshot(former_bytes);
     if let Some(disk) = memory::measure_disk(&config.data) {
@@ -285,6 +295,7 @@ impl Node {
         mut config: Config,
         requires_token: bool,
         equipment: &EquipmentArgs,
+        owner_group: Option<String>,
         connections_max: usize,
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
@@ -312,6 +323,7 @@ impl Node {
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
         replica.set_credential_lookup(ReplyTo::credential);
+        replica.set_submitter_lookup(ReplyTo::submitter);
         let auth = Arc::new(build_auth(&config, requires_token)?);
         auth.publish_members(&view.configuration);
 
@@ -369,6 +381,7 @@ impl Node {
         let janitor = Janitor::start(files.clone(), host.new_client(), name);
         let outputs = NodeOutputs::new(live.clone(), files, &place.addrs, connector)?;
         full_output::enable(net.ctx(), Arc::new(outputs));
+        let equipment = Equipment { owner_group, ..equipment };
         let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
         let socket = open_data_dir_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
@@ -578,6 +591,9 @@ fn start_worker(
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
     if let Some(user) = command_user_if_different(config) {
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
+    }
+    if let Some(dir) = config.tls.as_ref().filter(|_| equipment.owner_group.is_some()) {
+        guard_args.extend(owner_accounts::public_ca_flag(&dir.join(CA)));
     }
     guard_args.extend(config.commands.flags());
     if let Some(files) = file_limit::original_limit() {

@@ -44,7 +44,7 @@ pub struct EquipmentArgs {
     /// The files are DIR/output-WORKER/JOB.FENCE.log, or in `output` in the data directory. Only
     /// the worker's user can read them, and a failed write never fails a job.
     #[arg(long, value_name = "DIR")]
-    output_dir: Option<PathBuf>,
+    pub(crate) output_dir: Option<PathBuf>,
 
     /// Disk space for full output. 0 keeps none.
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_keep_bytes)]
@@ -192,6 +192,7 @@ impl EquipmentArgs {
             selection: Selection::default(),
             files,
             is_never_cloned: self.never_cloned,
+            owner_group: None,
         })
     }
 }
@@ -202,6 +203,8 @@ pub(crate) struct Equipment {
     pub(crate) resources: Resources,
     /// Only for a command worker.
     pub(crate) selection: Selection,
+    /// The Unix group whose members' commands run in their own accounts.
+    pub(crate) owner_group: Option<String>,
     pub(crate) files: OutputFiles,
     pub(crate) is_never_cloned: bool,
 }
@@ -213,6 +216,7 @@ impl Default for Equipment {
             selection: Selection::default(),
             files: OutputFiles::new(None),
             is_never_cloned: false,
+            owner_group: None,
         }
     }
 }

@@ -157,6 +157,12 @@ pub struct Start {
     /// The command is killed if it uses more memory.
     #[serde(default)]
     pub memory_limit_bytes: Option<u64>,
+    /// The account for the command, if `owner_group` is set too.
+    #[serde(default)]
+    pub owner: Option<GroupName>,
+    /// The worker's `--run-as-owner`.
+    #[serde(default)]
+    pub owner_group: Option<String>,
 }
 
 impl Start {
@@ -195,6 +201,8 @@ impl Start {
             variables,
             lease_ms: details.lease_ms,
             memory_limit_bytes,
+            owner: details.run_as_owner,
+            owner_group: None,
         })
     }
 }
@@ -345,6 +353,8 @@ mod tests {
             variables: [("RAFTQ_CRON".to_owned(), "nightly".to_owned())].into(),
             lease_ms: Some(8000),
             memory_limit_bytes: Some(1 << 30),
+            owner: GroupName::new("alice").ok(),
+            owner_group: Some("lab".into()),
         })
     }
 

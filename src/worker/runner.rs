@@ -186,7 +186,7 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
-        let Equipment { resources, selection, files, is_never_cloned } = equipment;
+        let Equipment { resources, selection, owner_group, files, is_never_cloned } = equipment;
         let process = process_secret::obtain_secret(config.notes.as_deref(), is_never_cloned);
         if process.is_none() && !selection.is_empty() {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
@@ -227,6 +227,7 @@ impl Runner {
             config,
             host,
             prepare,
+            owner_group,
             inbox: inbox.clone(),
             link: Some(link),
             generation: 0,
@@ -315,6 +316,7 @@ struct Driver {
     config: Config,
     host: Box<dyn Host>,
     prepare: Option<Prepare>,
+    owner_group: Option<String>,
     inbox: Sender<Message>,
     link: Option<Link>,
     /// The number of the current guard.
@@ -422,8 +424,9 @@ impl Driver {
                 );
             }
             Action::Order(mut order) => {
-                if let (Order::Start(start), Some(prepare)) = (&mut order, &self.prepare) {
-                    prepare(start);
+                if let Order::Start(start) = &mut order {
+                    start.owner_group.clone_from(&self.owner_group);
+                    self.prepare.iter().for_each(|prepare| prepare(start));
                 }
                 if let Order::Start(start) = &order
                     && let Some(verdict) = self.host.starting(start)

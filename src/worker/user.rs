@@ -34,13 +34,7 @@ impl FromStr for User {
         let found = Entry::from_name(text)
             .and_then(|found| found.map_or_else(by_number, |it| Ok(Some(it))));
         let entry = found.map_err(|error| format!("{text}: {error}"))?;
-        let entry = entry.ok_or_else(|| format!("this host has no user {text:?}"))?;
-        Ok(Self {
-            name: entry.name,
-            uid: entry.uid.as_raw(),
-            gid: entry.gid.as_raw(),
-            home: entry.dir,
-        })
+        entry.map(Self::from_entry).ok_or_else(|| format!("this host has no user {text:?}"))
     }
 }
 
@@ -51,6 +45,16 @@ impl fmt::Display for User {
 }
 
 impl User {
+    fn from_entry(entry: Entry) -> Self {
+        Self { name: entry.name, uid: entry.uid.as_raw(), gid: entry.gid.as_raw(), home: entry.dir }
+    }
+
+    /// Looks up a user by exact name, never by uid. Some directories also match other spellings,
+    /// which would give two owners one account.
+    pub(super) fn named(name: &str) -> io::Result<Option<Self>> {
+        Ok(Entry::from_name(name)?.filter(|entry| entry.name == name).map(Self::from_entry))
+    }
+
     /// Returns this process's user. In some containers, the user has no passwd entry. The uid then
     /// serves as the name.
     pub(super) fn own() -> Self {
@@ -78,8 +82,17 @@ impl User {
 
     /// Looks up the user again, so that a change of groups applies to the next command.
     pub(super) fn credentials(&self) -> io::Result<Credentials> {
-        let Self { name, uid, gid, .. } = self.uid.to_string().parse().map_err(io::Error::other)?;
-        let groups = getgrouplist(&CString::new(name)?, Gid::from_raw(gid))?;
+        self.uid.to_string().parse::<Self>().map_err(io::Error::other)?.credentials_as_found()
+    }
+
+    /// Returns the ids of this entry, with its current groups.
+    pub(super) fn credentials_as_found(&self) -> io::Result<Credentials> {
+        let Self { ref name, uid, gid, .. } = *self;
+        // To setresuid(2), -1 means "unchanged", so the command would stay root.
+        if uid == u32::MAX || gid == u32::MAX {
+            return Err(io::Error::other("its uid or gid is -1"));
+        }
+        let groups = getgrouplist(&CString::new(name.as_str())?, Gid::from_raw(gid))?;
         Ok(Credentials {
             uid: process::Uid::from_raw(uid),
             gid: process::Gid::from_raw(gid),

@@ -80,6 +80,16 @@ class Debian(Case):
         self.assertIn("raftq worker", run(*check, self.root / "usr/share/raftq/commands.toml", "--", "--command-dir", self.dir))
         run(*check, "--worker", self.root / "usr/share/raftq/worker.toml", "--", "--queue", "q", "--exec", "cat")
 
+    def test_systemd_accepts_the_drop_in_for_owners(self) -> None:
+        unit = self.dir / "owners/raftq-commands.service"
+        drop_in = self.dir / "owners/raftq-commands.service.d/run-as-owner.conf"
+        drop_in.parent.mkdir(parents=True)
+        for copy, folder in [(unit, "lib/systemd/system"), (drop_in, "usr/share/raftq")]:
+            text = (self.root / folder / copy.name).read_text()
+            copy.write_text(text.replace("=/usr/bin/raftq", f"={self.root}/usr/bin/raftq"))
+        self.assertNotIn("raftq", run("systemd-analyze", "verify", "--man=no", unit))
+        self.assertTrue((self.root / "usr/share/raftq/owners.toml").is_file())
+
     def test_systemd_has_nothing_to_say_about_the_units(self) -> None:
         for unit in (self.root / "lib/systemd/system").iterdir():
             copy = self.dir / unit.name

@@ -26,6 +26,7 @@ use crate::storage::identity::UNNAMED;
 use crate::types::{NodeId, Tag};
 use crate::worker::equipment::{self, EquipmentArgs};
 use crate::worker::guard::environment::CommandDefaults;
+use crate::worker::owner_accounts;
 use crate::worker::user::User;
 
 const EXAMPLES: &str = "\
@@ -153,6 +154,15 @@ pub struct NodeArgs {
     /// capabilities or descriptors.
     #[arg(long, value_name = "USER")]
     pub run_as: Option<User>,
+
+    /// Run each command as its owner, whose account must be in this Unix group (see `raftq auth
+    /// owners`).
+    ///
+    /// The account has the owner's name and a uid of at least 1000, or the attempt fails. Commands
+    /// without an owner use --run-as, which is required. So do those of an admin, unless they are
+    /// submitted with --owner. Every admin can therefore act as every member of the group.
+    #[arg(long, value_name = "UNIXGROUP")]
+    pub run_as_owner: Option<String>,
 
     /// Give every user of this host full access without a token. They can then run commands as the
     /// node's user.
@@ -327,8 +337,12 @@ pub fn config(args: NodeArgs) -> Config {
     }
 }
 
-/// Rejects contradictory authentication options.
+/// Rejects contradictory options for authentication and accounts.
 pub(in crate::cli) fn check_auth_options(args: &NodeArgs) -> Result<(), String> {
+    if let Some(group) = &args.run_as_owner {
+        let dirs = [Some(args.data.as_path()), args.equipment.output_dir.as_deref()];
+        owner_accounts::check_options(group, args.run_as.as_ref(), dirs)?;
+    }
     if args.require_token && args.trust_local {
         return Err(
             "--trust-local contradicts --require-token: remove one of them. The container \
@@ -368,7 +382,7 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     check_auth_options(&args).map_err(Failure::usage)?;
     args.equipment.validation_error(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
     let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
-    let equipment = args.equipment.clone();
+    let (equipment, owner_group) = (args.equipment.clone(), args.run_as_owner.clone());
     let config = config(args);
     if ends_with_stdin && let Err(error) = end_with_stdin() {
         return Err(Failure::other(format!(
@@ -389,5 +403,5 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     if config.slots > 0 {
         warn_if_oom_kills_cgroup("Set --slots 0 and run jobs in workers with their own containers");
     }
-    Ok(process::run_with(config, requires_token, &equipment))
+    Ok(process::run_with(config, requires_token, &equipment, owner_group))
 }

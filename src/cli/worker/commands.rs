@@ -26,6 +26,7 @@ use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::guard_link::FromGuard;
 use crate::worker::guard_protocol::{Event, Start};
 use crate::worker::job_endpoint::{JobEndpoint, Tokens};
+use crate::worker::owner_accounts;
 use crate::worker::runner::{Config, Host, Runner};
 use crate::worker::user::User;
 use crate::worker::working_directory;
@@ -105,6 +106,15 @@ pub(super) struct CommandFlags {
     #[arg(long, value_name = "USER")]
     run_as: Option<User>,
 
+    /// Run each command as its owner, whose account must be in this Unix group (see `raftq auth
+    /// owners`).
+    ///
+    /// The account has the owner's name and a uid of at least 1000, or the attempt fails. Commands
+    /// without an owner use --run-as, which is required. So do those of an admin, unless they are
+    /// submitted with --owner. Every admin can therefore act as every member of the group.
+    #[arg(long, value_name = "UNIXGROUP")]
+    pub(super) run_as_owner: Option<String>,
+
     #[command(flatten)]
     defaults: CommandDefaults,
 }
@@ -121,8 +131,14 @@ impl CommandFlags {
         all.get_arguments().map(reword).collect()
     }
 
-    /// Returns an error message if commands cannot run with these options.
-    pub(super) fn validation_error(&self) -> Option<String> {
+    /// Returns an error message if commands cannot run with these options. `dirs` are `--data` and
+    /// `--output-dir`.
+    pub(super) fn validation_error(&self, dirs: [Option<&Path>; 2]) -> Option<String> {
+        if let Some(group) = &self.run_as_owner
+            && let Err(why) = owner_accounts::check_options(group, self.run_as.as_ref(), dirs)
+        {
+            return Some(why);
+        }
         let is_credential = |name: &str| name == ENV_CERT || name.starts_with(ENV_TOKEN);
         let mut copied = self.defaults.command_env.iter().filter(|it| it.value.is_none());
         if let Some(name) = copied.find(|it| is_credential(&it.name)).map(|it| &it.name) {
@@ -157,7 +173,11 @@ impl CommandFlags {
     fn guard_args(&self) -> Vec<String> {
         let mut args = Vec::new();
         match (self.other_user(), ca_file()) {
-            (Some(user), _) => args.extend(["--run-as".into(), user.uid().to_string()]),
+            (Some(user), ca) => {
+                args.extend(["--run-as".into(), user.uid().to_string()]);
+                let ca = ca.filter(|_| self.run_as_owner.is_some());
+                args.extend(ca.as_deref().and_then(owner_accounts::public_ca_flag));
+            }
             // A command that has a token of its own also needs the CA, which is not secret.
             (None, Some(ca)) => args.push(format!("--command-env={ENV_CA}={}", ca.display())),
             (None, None) => {}

@@ -366,7 +366,7 @@ fn drain_state_of(worker: &WorkerId, workers: &[WorkerView]) -> DrainState {
 pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
     let (args, flags) = (&options.args, options.commands.flags()?);
     let of_kind = if flags.commands {
-        command_options_error(args, flags)
+        command_options_error(options, flags)
     } else {
         payload_options_error(args)
     };
@@ -394,7 +394,8 @@ fn selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
     Selection { queues: args.queues.clone(), dedicated: flags.dedicated }
 }
 
-fn command_options_error(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
+fn command_options_error(options: &WorkerOptions, flags: &CommandFlags) -> Option<String> {
+    let (args, output_dir) = (&options.args, options.equipment.output_dir.as_deref());
     Some(if !args.exec.is_empty() {
         "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
          for each"
@@ -404,7 +405,7 @@ fn command_options_error(args: &WorkerArgs, flags: &CommandFlags) -> Option<Stri
     } else if let Some(name) = args.name.as_ref().filter(|name| name.node().is_some()) {
         format!("the name {name} is reserved for a node's built-in worker: choose another --name")
     } else {
-        return flags.validation_error();
+        return flags.validation_error([args.data.as_deref(), output_dir]);
     })
 }
 
@@ -519,7 +520,8 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         .map_err(start_failure)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
-        let equipment = Equipment { selection: selection(args, flags), ..equipment };
+        let owner_group = flags.run_as_owner.clone();
+        let equipment = Equipment { selection: selection(args, flags), owner_group, ..equipment };
         let serves = equipment.selection.to_string();
         (commands::start(flags, config, equipment, host, client), serves)
     } else {

@@ -126,13 +126,18 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// Builds a command's environment. Job settings override node options, which override defaults.
-    pub(in crate::worker) fn environment_for(&self, start: &Start) -> Environment {
+    /// `user` is `None` if the command runs as the guard's user.
+    pub(in crate::worker) fn environment_for(
+        &self,
+        start: &Start,
+        user: Option<&User>,
+    ) -> Environment {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
         let mut found =
             if is_clean { self.minimal_base_environment() } else { Environment::inherited() };
-        found.inherits_descriptors = self.user.is_none();
-        if let Some(user) = self.user.as_ref().or_else(|| is_clean.then(|| &*OWN_USER)) {
+        found.inherits_descriptors = user.is_none();
+        if let Some(user) = user.or_else(|| is_clean.then(|| &*OWN_USER)) {
             found.dir = user.home().into();
             user.environment().into_iter().for_each(|(name, value)| found.set(name, value));
         }
@@ -145,7 +150,7 @@ impl Surroundings {
         }
         // Python buffers output to a pipe unless this is set and not empty.
         found.variables.entry("PYTHONUNBUFFERED".into()).or_insert_with(|| "1".into());
-        if let (None, Some([ca, own])) = (&self.user, &self.certificates) {
+        if let (None, Some([ca, own])) = (user, &self.certificates) {
             found.set(ENV_CA, ca);
             found.set(ENV_CERT, own);
         }

@@ -32,8 +32,9 @@ use crate::worker::guard::spawn::{
 use crate::worker::guard::spawn_errors::{SearchContext, explain};
 use crate::worker::guard_protocol::Start;
 use crate::worker::huge_pages;
+use crate::worker::owner_accounts;
 use crate::worker::proc;
-use crate::worker::user::User;
+use crate::worker::user::{Credentials, User};
 
 /// What commands add to the worker's `oom_score_adj`, in thousandths of the host's memory. The OOM
 /// killer then chooses the worker only if its usage exceeds a command's by that much.
@@ -103,13 +104,17 @@ impl Launcher {
             return Err(LaunchError::Command(format!("{CANNOT_START}an empty command")));
         };
         let program = truncate(program, PROGRAM_BYTES_QUOTED);
-        let found = self.surroundings.environment_for(start);
+        let (owner, credentials) = find_owner(start, program)?.unzip();
+        let user = owner.as_ref().or(self.surroundings.user.as_ref());
+        let found = self.surroundings.environment_for(start, user);
         let cannot_start = |error: &io::Error| {
-            let reason =
-                describe_with_advice(error, &start.argv, &found, self.surroundings.user.is_some());
+            let reason = describe_with_advice(error, &start.argv, &found, user.is_some());
             format!("{CANNOT_START}'{program}': {reason}")
         };
-        let (Spawned { pid, failure }, mut pipes) = match self.spawn(start, &found, table, cgroup) {
+        let credentials = credentials.map(Ok).or_else(|| user.map(User::credentials)).transpose();
+        let spawned =
+            credentials.and_then(|it| self.spawn(start, &found, it.as_ref(), table, cgroup));
+        let (Spawned { pid, failure }, mut pipes) = match spawned {
             Ok(spawned) => spawned.ok_or_else(not_started)?,
             Err(error) => {
                 // Invalid or oversized arguments are the job's fault. Any other error means that
@@ -129,6 +134,11 @@ impl Launcher {
             log::warn!("cannot wait for a command that did not start: {error}");
         }
         let error = io::Error::from(errno);
+        // A fault of one account must not pause the worker for everybody.
+        if let (Step::SwitchUser, Some(owner)) = (step, &owner) {
+            let why = format!("{error}. In a user namespace, map the account and its groups");
+            return Err(owner_error(program, &owner.to_string(), &why));
+        }
         let mut text = if step == Step::Chdir {
             let folder = working_dir(&found).display().to_string();
             let folder = truncate(&folder, PROGRAM_BYTES_QUOTED);
@@ -163,6 +173,7 @@ impl Launcher {
         &self,
         start: &Start,
         found: &Environment,
+        user: Option<&Credentials>,
         table: &Shared,
         cgroup: Option<BorrowedFd<'_>>,
     ) -> io::Result<Option<(Spawned, Pipes)>> {
@@ -186,7 +197,6 @@ impl Launcher {
         let [stdout_path, stderr_path] =
             [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
         let (stdout_path, stderr_path) = (stdout_path?, stderr_path?);
-        let user = self.surroundings.user.as_ref().map(User::credentials).transpose()?;
         // Without a mark, a process is identified by its environment.
         let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.to_rlimit()];
         limits.extend(self.surroundings.open_files.map(open_files_limit));
@@ -208,11 +218,22 @@ impl Launcher {
             limits: &limits,
             oom_score: self.oom_score.as_deref(),
             cgroup,
-            user: user.as_ref(),
+            user,
         };
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
         Ok(Some((huge_pages::with_original_thp_setting(|| spawn(&plan, &slot))?, pipes)))
     }
+}
+
+/// Returns the owner's account if the command must run in it.
+fn find_owner(start: &Start, program: &str) -> Result<Option<(User, Credentials)>, LaunchError> {
+    let (Some(owner), Some(group)) = (&start.owner, &start.owner_group) else { return Ok(None) };
+    let account = owner_accounts::find(owner.as_str(), group);
+    account.map(Some).map_err(|why| owner_error(program, owner.as_str(), &why))
+}
+
+fn owner_error(program: &str, owner: &str, why: &str) -> LaunchError {
+    LaunchError::Command(format!("{CANNOT_START}'{program}' as its owner {owner:?}: {why}"))
 }
 
 /// Returns the files for the attempt's stdout and stderr.

@@ -39,6 +39,8 @@ pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
         group: None,
         lease_ms: None,
         memory_limit_bytes: None,
+        owner: None,
+        owner_group: None,
     }
 }
 

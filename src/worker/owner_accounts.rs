@@ -1,0 +1,95 @@
+//! `--run-as-owner`: the accounts that commands may use, and what that requires of the worker.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, absolute};
+
+use nix::unistd::Group;
+
+use crate::worker::proc::ENV_CA;
+use crate::worker::user::{Credentials, User};
+
+/// Lower uids belong to root and to services (`UID_MIN` in login.defs(5)).
+const UID_MIN: u32 = 1000;
+
+const STICKY_BIT: u32 = 0o1000;
+
+/// Finds the account of a job's owner. Nothing is cached, so that a removal from `group` applies
+/// to the next command.
+pub(super) fn find(owner: &str, group: &str) -> Result<(User, Credentials), String> {
+    let failed = |error| format!("cannot look up the account: {error}. Check the user database");
+    let user = User::named(owner).map_err(failed)?.ok_or(
+        "this host has no account of that name. Create it, or use a token that is named after an \
+         account",
+    )?;
+    if user.uid() < UID_MIN {
+        return Err(format!(
+            "the account's uid {} is below {UID_MIN}. Use a token that is named after a person's \
+             account",
+            user.uid()
+        ));
+    }
+    let (credentials, gid) = (user.credentials_as_found().map_err(failed)?, group_id(group)?);
+    if credentials.groups.iter().all(|it| it.as_raw() != gid) {
+        return Err(format!(
+            "the account is not in the group {group} on this host. Ask an admin to add it"
+        ));
+    }
+    Ok((user, credentials))
+}
+
+fn group_id(name: &str) -> Result<u32, String> {
+    match Group::from_name(name) {
+        Ok(Some(group)) => Ok(group.gid.as_raw()),
+        Ok(None) => Err(format!("this host has no group {name:?}. Create it with groupadd")),
+        Err(error) => Err(format!("cannot look up the group {name:?}: {error}")),
+    }
+}
+
+/// Checks `--run-as-owner` against `--run-as`. `dirs` are `--data` and `--output-dir`.
+pub(crate) fn check_options(
+    group: &str,
+    run_as: Option<&User>,
+    dirs: [Option<&Path>; 2],
+) -> Result<(), String> {
+    let why = if run_as.is_none_or(|user| user.uid() == 0) {
+        "commands without an owner need an account other than root: name one with --run-as".into()
+    } else if !rustix::process::geteuid().is_root() {
+        "only root can run commands as their owners. Start raftq as root".into()
+    } else if let Err(why) = group_id(group) {
+        why
+    } else if let Some(dir) = dirs.into_iter().flatten().find_map(ancestor_writable_by_others) {
+        format!(
+            "a user other than root can write to {dir}, so a command could replace root's files. \
+             For --data and --output-dir, use directories that only root can change"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(format!("--run-as-owner {group}: {why}"))
+}
+
+/// Returns a directory through which a user could make root follow a link in `data`.
+fn ancestor_writable_by_others(data: &Path) -> Option<String> {
+    let data = absolute(data).ok()?;
+    let resolved = data.canonicalize().ok();
+    let is_writable = |dir: &&Path| {
+        dir.metadata().is_ok_and(|it| {
+            // In a directory such as /tmp, users can add entries, but cannot replace root's.
+            let protects_entries = it.mode() & STICKY_BIT != 0 && Some(*dir) != resolved.as_deref();
+            it.uid() != 0 || it.mode() & 0o022 != 0 && !protects_entries
+        })
+    };
+    let mut existing = data.ancestors().filter_map(|dir| dir.canonicalize().ok());
+    existing.find_map(|dir| dir.ancestors().find(is_writable).map(|it| it.display().to_string()))
+}
+
+/// Returns the guard's flag that gives commands the CA, if every user can read that file.
+/// Otherwise the variable would hide the copy in the owner's own settings.
+pub(crate) fn public_ca_flag(ca: &Path) -> Option<String> {
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    let is_reachable = |path: &Path| path.ancestors().skip(1).all(|dir| allows(dir, 0o001));
+    let ca = absolute(ca).ok()?;
+    let is_public =
+        allows(&ca, 0o004) && is_reachable(&ca) && is_reachable(&ca.canonicalize().ok()?);
+    is_public.then(|| format!("--command-env={ENV_CA}={}", ca.display()))
+}

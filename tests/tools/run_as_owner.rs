@@ -1,0 +1,243 @@
+//! `--run-as-owner`, with real accounts that exist only in a mount namespace.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::needs::{MOUNT_NAMESPACE, Test, tests};
+use crate::support::binary::raftq_binary;
+use crate::support::certificates::assert_contains;
+use crate::support::harness::Cluster;
+use crate::support::probe::add_token;
+use crate::support::service::{Folder, Logged, NODE, assert_exit};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [MOUNT_NAMESPACE] => {
+            node_runs_commands_as_their_owners,
+            worker_runs_commands_as_their_owners,
+            unsuitable_account_fails_the_attempt,
+            paths_are_used_with_the_rights_of_the_owner,
+            unsafe_options_are_rejected,
+        }
+    }
+}
+
+/// Each account's name, uid and primary group. Bob's is `raftq-users`.
+const ACCOUNTS: [(&str, u32, u32); 7] = [
+    ("raftq-jobs", 900, 900),
+    ("service", 999, 999),
+    ("alice", 1000, 1000),
+    ("bob", 61_001, 62_000),
+    ("outsider", 61_002, 61_002),
+    // A lookup by Alice's uid finds neither this entry nor its groups.
+    ("alias", 1000, 61_003),
+    // A lookup of Alice's uid as a name finds this entry.
+    ("1000", 61_004, 61_004),
+];
+const GROUPS: &str = "root:x:0:\nraftq-users:x:62000:alice,service,root\ngpu:x:62001:alice\n";
+const SETTINGS: &str = "run-as = 'raftq-jobs'\nrun-as-owner = 'raftq-users'\n";
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// A user database, private home directories, the config file `f.toml` and a public binary.
+struct Host(Folder);
+
+impl Host {
+    fn new(config: &str) -> Self {
+        let host = Self(Folder::with(config));
+        set_mode(&host.path(""), 0o755);
+        let mut passwd = "root:x:0:0::/:/bin/sh\n".to_owned();
+        for (name, uid, gid) in ACCOUNTS {
+            let home = host.path(name);
+            fs::create_dir(&home).unwrap();
+            set_mode(&home, 0o700);
+            chown(&home, Some(uid), Some(gid)).unwrap();
+            passwd += &format!("{name}:x:{uid}:{gid}::{}:/bin/sh\n", home.display());
+        }
+        for (name, text) in [("passwd", passwd.as_str()), ("group", GROUPS)] {
+            fs::write(host.path(name), text).unwrap();
+            set_mode(&host.path(name), 0o644);
+        }
+        assert_exit(0, Command::new("install").arg(raftq_binary()).arg(host.path("raftq")));
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.0.join(name)
+    }
+
+    /// Returns a command that runs raftq with this host's accounts.
+    fn raftq(&self, line: &str) -> Command {
+        let script = r#"mount --bind passwd /etc/passwd; mount --bind group /etc/group
+                        [ ! -d /run/nscd ] || mount -t tmpfs none /run/nscd; exec ./raftq "$@""#;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", script, "sh"]).args(line.split(' '));
+        command.current_dir(self.path("")).env("XDG_CONFIG_HOME", self.path(""));
+        command
+    }
+}
+
+/// A cluster with owners, whose commands run on one [`Host`].
+struct Lab {
+    _process: Logged,
+    host: Host,
+    cluster: Cluster,
+}
+
+impl Lab {
+    fn with_node() -> Self {
+        let mut cluster = Cluster::start("owner node", 1, &["--slots", "0"]);
+        cluster.ok(&["auth", "owners", "on"]);
+        cluster.kill(1);
+        set_mode(cluster.dir(), 0o755);
+        let host = Host::new(SETTINGS);
+        let mut node = host.raftq("node --config f.toml --segment 1MiB --listen");
+        node.args([cluster.addr(1), "--data"]).arg(cluster.data(1));
+        let mut process = Logged::start(&mut node, &host.path(""));
+        process.wait_for("node 1 listens on");
+        Self { _process: process, host, cluster }
+    }
+
+    /// The worker uses TLS, and the package's settings.
+    fn with_worker() -> Self {
+        let cluster = Cluster::start_encrypted("owner worker", 1, &["--slots", "0"]);
+        cluster.ok(&["auth", "owners", "on"]);
+        let host = Host::new(include_str!("../../scripts/package/debian/owners.toml"));
+        fs::copy(cluster.tls().join("ca.crt"), host.path("ca.crt")).unwrap();
+        set_mode(&host.path("ca.crt"), 0o644);
+        let token = add_token(&cluster, "w", &["--role", "worker", "--commands"]);
+        let mut worker = host.raftq("worker --config f.toml --data data --addrs");
+        worker.arg(cluster.addrs()).env("RAFTQ_TOKEN", token).env("RAFTQ_CA", host.path("ca.crt"));
+        let mut process = Logged::start(&mut worker, &host.path(""));
+        process.wait_for("SIGTERM stops it gracefully");
+        Self { _process: process, host, cluster }
+    }
+
+    fn token(&self, name: &str) -> String {
+        add_token(&self.cluster, name, &["--commands"])
+    }
+
+    /// Runs a job to its end. Returns its output if `code` is 0, and otherwise its error.
+    fn run(&self, code: i32, token: &str, args: &[&str]) -> String {
+        let mut submit = Command::new(raftq_binary());
+        submit.args(["--addrs", &self.cluster.addrs(), "--timeout", "60s", "submit", "--wait"]);
+        submit.args(args).env("RAFTQ_TOKEN", token).env("XDG_CONFIG_HOME", self.host.path(""));
+        assert_exit(code, &mut submit)
+    }
+
+    fn check_accounts(&self) {
+        let (alice, bob) = (self.token("alice"), self.token("bob"));
+        let admin = add_token(&self.cluster, "alice", &["--role", "admin"]);
+        let script = r#"raftq progress 1; echo "$(id -ru) $(id -G) $USER $HOME $(pwd)""#;
+        let check = |token: &str, options: &[&str], name: &str, ids: &str| {
+            let printed = self.run(0, token, &[options, &["--", "sh", "-ec", script]].concat());
+            let home = self.host.path(name).display().to_string();
+            assert_eq!(printed, format!("{ids} {name} {home} {home}\n"));
+        };
+        check(&alice, &[], "alice", "1000 1000 62000 62001");
+        check(&bob, &[], "bob", "61001 62000");
+        check(&admin, &[], "raftq-jobs", "900 900");
+        check(&admin, &["--owner", "bob"], "bob", "61001 62000");
+
+        // A nested submit needs the owner's own token.
+        let nested = r#"raftq list 2>/dev/null || echo $?; umask 077; mkdir -p .config/raftq
+                        echo "$0" >.config/raftq/token; raftq submit --wait -- id -u"#;
+        assert_eq!(self.run(0, &bob, &["--", "sh", "-ec", nested, &bob]), "7\n61001\n");
+
+        self.cluster.ok(&["auth", "owners", "off"]);
+        check(&alice, &[], "raftq-jobs", "900 900");
+    }
+}
+
+fn node_runs_commands_as_their_owners() {
+    let lab = Lab::with_node();
+    lab.cluster.wait_workers();
+    assert!(!lab.cluster.ok(&["cluster", "status", "--json"]).contains("commands_are_admins"));
+    lab.check_accounts();
+}
+
+fn worker_runs_commands_as_their_owners() {
+    let lab = Lab::with_worker();
+    let ca = lab.run(0, &lab.token("bob"), &["--", "printenv", "RAFTQ_CA"]);
+    assert_eq!(Path::new(ca.trim()), lab.host.path("ca.crt"));
+    lab.check_accounts();
+}
+
+fn unsuitable_account_fails_the_attempt() {
+    let lab = Lab::with_worker();
+    let fails = |name: &str, why: &str| {
+        let error = lab.run(8, &lab.token(name), &["--", "true"]);
+        assert_contains(&error, &format!("as its owner {name:?}"));
+        assert_contains(&error, why);
+    };
+    fails("root", "uid 0 is below 1000");
+    fails("service", "uid 999 is below 1000");
+    for name in ["outsider", "alias", "1000"] {
+        fails(name, "not in the group raftq-users");
+    }
+    for name in ["0", "61001", "Alice", "alice's laptop"] {
+        fails(name, "no account of that name");
+    }
+    lab.run(0, &lab.token("alice"), &["--", "true"]);
+    fs::write(lab.host.path("group"), GROUPS.replace("alice,", "")).unwrap();
+    fails("alice", "not in the group raftq-users");
+    fs::write(lab.host.path("group"), "").unwrap();
+    fails("bob", "no group \"raftq-users\"");
+}
+
+fn paths_are_used_with_the_rights_of_the_owner() {
+    let lab = Lab::with_worker();
+    let (host, alice) = (&lab.host, lab.token("alice"));
+    lab.run(0, &alice, &["--stdout", "out", "--stderr", "err", "--", "touch", "made"]);
+    for name in ["alice/out", "alice/err", "alice/made"] {
+        let file = fs::metadata(host.path(name)).unwrap();
+        assert_eq!((file.uid(), file.gid()), (1000, 1000), "{name}");
+    }
+    let (private, content) = (host.path("bob/private"), "#!/private-interpreter\n");
+    fs::write(&private, content).unwrap();
+    symlink(&private, host.path("alice/link")).unwrap();
+    for line in [
+        "--stdout link -- true",
+        "--stderr link -- true",
+        "--stdout ../bob/new -- true",
+        "--stdout ../data/new -- true",
+        "--env HOME=../bob --env USER=bob --stdout link -- true",
+        "--env PATH=../bob -- private",
+        "-- ./link",
+    ] {
+        let error = lab.run(8, &alice, &line.split(' ').collect::<Vec<_>>());
+        assert_contains(&error, "Permission denied");
+        // Such advice would show that root has examined the file.
+        assert!(!error.contains("chmod") && !error.contains("private-interpreter"), "{error}");
+    }
+    let error = lab.run(8, &alice, &["--chdir", host.path("bob").to_str().unwrap(), "--", "true"]);
+    assert_contains(&error, "Permission denied");
+    assert_eq!(fs::read_to_string(&private).unwrap(), content);
+    assert!(!host.path("bob/new").exists() && !host.path("data/new").exists());
+}
+
+fn unsafe_options_are_rejected() {
+    for (program, config) in
+        [("node", NODE), ("worker", "commands = true\naddrs = '127.0.0.1:1'\n")]
+    {
+        let host = Host::new(&format!("{config}run-as-owner = 'raftq-users'"));
+        symlink(host.path("alice"), host.path("link")).unwrap();
+        assert_exit(0, &mut host.raftq("config check f.toml -- --run-as raftq-jobs"));
+        for (flags, why) in [
+            ("--slots 1", "name one with --run-as"),
+            ("--run-as root", "an account other than root"),
+            ("--run-as raftq-jobs --run-as-owner 62000", "no group \"62000\""),
+            ("--run-as raftq-jobs --data raftq-jobs/data", "other than root can write"),
+            ("--run-as raftq-jobs --output-dir alice", "other than root can write"),
+            ("--run-as raftq-jobs --data link/data", "other than root can write"),
+        ] {
+            for start in ["config check f.toml --".into(), format!("{program} --config f.toml")] {
+                assert_contains(&assert_exit(2, &mut host.raftq(&format!("{start} {flags}"))), why);
+            }
+        }
+    }
+}
