@@ -9,7 +9,9 @@ use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::output::Out;
+use crate::cli::support::owner_filter::report_skipped;
 use crate::cli::support::session::Session;
+use crate::client::bulk_changes::ChangeCounts;
 use crate::format::display::finished_callback_note;
 use crate::format::job_references::Named;
 use crate::format::json::MembersShape;
@@ -105,6 +107,9 @@ pub struct CancelArgs {
 struct CancelledShape {
     id: String,
     cancelled: Number,
+    /// The jobs that were not changed, because they have other owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Number>,
 }
 
 impl BatchArgs {
@@ -153,10 +158,13 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
 
 fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
-    let cancelled = session.client().cancel_members(id, args.queue.clone(), args.callback);
-    let count = session.told(cancelled, Effect::Writes)?;
+    let cancelled = session.async_client().cancel_members(id, args.queue.clone(), args.callback);
+    let ChangeCounts { changed: count, skipped } =
+        session.told(block_on(cancelled), Effect::Writes)?;
+    report_skipped(skipped);
     if session.json() {
-        out.json(&CancelledShape { id: id.to_string(), cancelled: Number(count) })?;
+        let skipped = (skipped > 0).then_some(Number(skipped));
+        out.json(&CancelledShape { id: id.to_string(), cancelled: Number(count), skipped })?;
     } else {
         out.line(&format!("{count} {} cancelled", if count == 1 { "job" } else { "jobs" }))?;
     }

@@ -7,15 +7,15 @@ use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::queue_advice::{warn_if_queue_unused, with_retry_advice};
-use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::read_options::{ReadArgs, unexpected_reply};
 use crate::cli::support::session::Session;
 use crate::format::display::or_nothing;
-use crate::format::json::{GroupRulesShape, GroupShape};
+use crate::format::json::{ExceptionShape, GroupRulesShape, GroupShape};
 use crate::format::number::Number;
 use crate::format::queue_rules::to_group_rule;
-use crate::jobs::groups::{GroupRuleChange, GroupRules};
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange, GroupRules};
 use crate::jobs::queue_rules::QueueChange;
-use crate::types::QueueName;
+use crate::types::{GroupName, QueueName};
 use crate::wire::message::{Reply, Request};
 
 /// Options of `queue groups`.
@@ -23,7 +23,8 @@ use crate::wire::message::{Reply, Request};
 #[command(
     after_help = "Lists the groups with the most unfinished jobs. A group is listed while it \
         has unfinished jobs, is on hold, or waits for its rate limit. BLOCKED-UNTIL is the end of \
-        the hold or of the rate limit's interval."
+        the hold or of the rate limit's interval. Groups that have their own limit or rate are \
+        named on stderr, and in `queue list --json`."
 )]
 #[non_exhaustive]
 pub struct GroupsArgs {
@@ -63,6 +64,12 @@ pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outco
         table.write(out, true)?;
     }
     out.flush()?;
+    for it in &queue.exceptions {
+        let limit = it.overrides_limit.then_some(ExceptionChange::Limit(it.limit));
+        let rate = it.overrides_rate.then_some(ExceptionChange::Rate(it.rate));
+        let rules: Vec<_> = limit.iter().chain(&rate).map(ExceptionChange::in_words).collect();
+        narrate(&format!("raftq: exception for group '{}': {}", it.group, rules.join(", ")));
+    }
     if queue.count > queue.busiest.len() as u64 {
         narrate(&format!("raftq: these are the busiest {} of {} groups", args.limit, queue.count));
     }
@@ -71,11 +78,11 @@ pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outco
 
 /// The JSON output of a change.
 #[derive(Serialize)]
-struct ChangeShape<'a> {
+struct ChangeShape<'a, Rule> {
     queue: &'a QueueName,
     change: &'static str,
     #[serde(flatten)]
-    rule: GroupRulesShape,
+    rule: Rule,
     pending: Number,
     running: Number,
 }
@@ -101,7 +108,7 @@ pub(super) fn change_group_rule(
         out.json(&ChangeShape {
             queue,
             change: if is_rate { "rate_per_group" } else { "limit_per_group" },
-            rule: GroupRules::default().changed(change).into(),
+            rule: GroupRulesShape::from(GroupRules::default().changed(change)),
             pending: Number(pending),
             running: Number(running),
         })?;
@@ -116,6 +123,42 @@ pub(super) fn change_group_rule(
         ));
     }
     if !GroupRules::default().changed(change).is_empty() {
+        warn_if_queue_unused(queue, changed, session);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Gives one group its own limit or rate, or ends that exception.
+pub(super) fn change_exception(
+    queue: &QueueName,
+    group: &GroupName,
+    change: ExceptionChange,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let request =
+        Request::ChangeGroupException { queue: queue.clone(), group: group.clone(), change };
+    let reply = session
+        .told(session.call(request), Effect::Writes)
+        .map_err(|failure| with_retry_advice(failure, session))?;
+    let Reply::QueueChanged(changed) = reply else { return Err(unexpected_reply(&reply)) };
+    let (pending, running) = (changed.pending, changed.running);
+    let (name, limit, rate) = match change {
+        ExceptionChange::Limit(limit) => ("group_limit", Some(limit), None),
+        ExceptionChange::DefaultLimit => ("group_limit", None, None),
+        ExceptionChange::Rate(rate) => ("group_rate", None, Some(rate)),
+        ExceptionChange::DefaultRate => ("group_rate", None, None),
+    };
+    if session.json() {
+        let rule = ExceptionShape { group: group.to_string(), limit, rate };
+        let (pending, running) = (Number(pending), Number(running));
+        out.json(&ChangeShape { queue, change: name, rule, pending, running })?;
+    } else {
+        let rule = change.in_words();
+        out.line(&format!("{queue}  {rule} for '{group}'  {pending} pending, {running} running"))?;
+    }
+    out.flush()?;
+    if limit.is_some() || rate.is_some() {
         warn_if_queue_unused(queue, changed, session);
     }
     Ok(Exit::Ok)

@@ -3,9 +3,8 @@
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
-use crate::cli::jobs::{ListArgs, pages, row, table};
+use crate::cli::jobs::{ListArgs, pages, shows_owners, table_of};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
-use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Out, Table};
 use crate::cli::support::screen::{self, Screen};
 use crate::cli::support::session::Session;
@@ -49,13 +48,12 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
 
 /// Fetches the list. Also returns whether there are more jobs.
 fn fetch(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
-    let mut table = table();
-    let reader = ListStyle::for_stdout();
+    let mut listed = Vec::new();
     let next = pages(args, limit, session, |jobs| {
-        jobs.iter().for_each(|job| table.row(row(job, reader)));
+        listed.extend_from_slice(jobs);
         Ok(())
     })?;
-    Ok((table, next.is_some()))
+    Ok((table_of(&listed, shows_owners(&listed)), next.is_some()))
 }
 
 /// Renders one screen.

@@ -13,6 +13,7 @@ use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::leases;
 use crate::cli::support::output::Out;
+use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{Follower, Next, Position};
 use crate::client::output::Heard;
@@ -20,7 +21,9 @@ use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::number::Number;
+use crate::format::shapes::signals::describe_wait;
 use crate::jobs::job::Status;
+use crate::jobs::signals::Signal;
 use crate::types::JobId;
 
 const EXAMPLES: &str = "\
@@ -153,7 +156,10 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
     let job = session.get(id)?;
     let last = job.fence.filter(|fence| job.past.iter().all(|past| past.fence != *fence));
     let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
-    let mut all = past.chain(last.map(|fence| (job.attempt, fence, job.worker.clone())));
+    // An attempt that ended in a wait has no record, and the job already has the next number.
+    let is_waiting = job.status == Status::Pending && open_wait(id, session).is_some();
+    let last_number = job.attempt.saturating_sub(is_waiting.into());
+    let mut all = past.chain(last.map(|fence| (last_number, fence, job.worker.clone())));
     let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
         advice::print_elements_hint(&job, session);
         let text = format!("job {id} has no record of attempt {attempt}");
@@ -220,7 +226,9 @@ impl Printer<'_> {
         let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
         let outage =
             is_unavailable.then(|| unreachable_worker_notice(self.id, self.session)).flatten();
-        if let Some(text) = outage.or_else(|| notice(event, self.attempt)) {
+        let wait = matches!(event, Heard::Waits).then(|| open_wait(self.id, self.session));
+        let wait = wait.flatten().map(|wait| format!("the job {}", describe_wait(&wait)));
+        if let Some(text) = outage.or(wait).or_else(|| notice(event, self.attempt)) {
             narrate(&format!("raftq: {text}"));
         }
         self.print(event)
@@ -279,6 +287,11 @@ impl Gaps {
         }
         Ok(())
     }
+}
+
+/// Returns the sleep or signal that a job waits for, if that can be read.
+fn open_wait(id: JobId, session: &Session) -> Option<Signal> {
+    ReadArgs::default().fetch_record(id, false, session).ok()?.wait
 }
 
 /// Returns a notice if the job's output is unavailable because its attempt is detached.

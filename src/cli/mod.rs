@@ -6,7 +6,7 @@
 //! | `run` | `foreground` |
 //! | `get`, `list`, `wait`, `cancel` | `jobs` |
 //! | `run-now`, `retry-after` | `delays` |
-//! | `step`, `cursor` | `checkpoints` |
+//! | `step`, `cursor`, `sleep`, `wait-for`, `send` | `checkpoints` |
 //! | `progress`, `result` | `progress_and_result` |
 //! | `recover` | `backup` |
 //! | `auth` | `token` |
@@ -69,6 +69,7 @@ use crate::cli::batches::BatchArgs;
 use crate::cli::bench::args::BenchArgs;
 #[cfg(feature = "tls")]
 use crate::cli::cert::CertArgs;
+use crate::cli::checkpoints::waits::{self, SendArgs, SleepArgs, WaitForArgs};
 use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronOptions;
@@ -78,7 +79,8 @@ use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
 use crate::cli::foreground::RunArgs;
 use crate::cli::inputs::InputsArgs;
-use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
+use crate::cli::jobs::by_owner::CancelOptions;
+use crate::cli::jobs::{GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
 use crate::cli::logs::LogsOptions;
 use crate::cli::node::NodeArgs;
@@ -94,7 +96,8 @@ use crate::cli::support::exit::{Exit, Failure};
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
-use crate::cli::token::{AuthArgs, TokenArgs};
+use crate::cli::token::TokenArgs;
+use crate::cli::token::owners::AuthOptions;
 use crate::cli::top::TopArgs;
 use crate::cli::update::UpdateArgs;
 use crate::cli::watch::WatchArgs;
@@ -207,11 +210,15 @@ enum MainCommand {
     ///
     /// An abbreviated id needs its last 8 digits or its first 20, because the first 12 are a
     /// timestamp. If any id is malformed or ambiguous, no job is changed.
-    Cancel(CancelArgs),
+    ///
+    /// Without ids, --mine and --owner cancel all of that person's unfinished commands.
+    Cancel(CancelOptions),
     /// Skip the remaining delay or backoff of pending jobs.
     RunNow(RunNowArgs),
     /// Change the needs, slots, timeout, priority or tags of pending jobs.
     Update(UpdateArgs),
+    /// Send a signal to a job that waits for it, now or later.
+    Send(SendArgs),
     /// Print or follow a job's output.
     Logs(LogsOptions),
     /// Print a completed job's stdout, byte for byte.
@@ -240,6 +247,10 @@ enum MainCommand {
     Step(StepArgs),
     /// Save or print a position from inside a job.
     Cursor(CursorArgs),
+    /// Sleep inside a job, without holding a slot.
+    Sleep(SleepArgs),
+    /// Wait inside a job for a signal, and print its value.
+    WaitFor(WaitForArgs),
     /// Report progress from inside a job.
     Progress(ProgressArgs),
     /// Request a delayed retry from inside a job.
@@ -268,8 +279,8 @@ enum MainCommand {
     Recover(RecoverArgs),
     /// Create, list or revoke tokens.
     Token(TokenArgs),
-    /// Show or set whether other local users need a token.
-    Auth(AuthArgs),
+    /// Show or set whether other local users need a token, and whether commands have owners.
+    Auth(AuthOptions),
     /// Create and manage TLS certificates.
     #[cfg(feature = "tls")]
     Cert(CertArgs),
@@ -302,6 +313,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Run(args) => return foreground::run(args, &session()?, out),
         MainCommand::Step(args) => return checkpoints::run_step(args, &session()?, out),
+        MainCommand::WaitFor(args) => return waits::wait_for(args, &session()?, out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
@@ -311,11 +323,11 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
                 defaults: args.defaults.clone(),
             })));
         }
-        MainCommand::Auth(args) => token::auth(args, &session()?, out),
+        MainCommand::Auth(args) => token::owners::run_auth(args, &session()?, out),
         MainCommand::Backup(args) => backup::run(args, || open_session(cli), json, out),
         MainCommand::Batch(args) => batches::run(args, &session()?, out),
         MainCommand::Bench(args) => bench::run(args, || open_session(cli), json, out),
-        MainCommand::Cancel(args) => jobs::cancel(args, &session()?, out),
+        MainCommand::Cancel(args) => jobs::by_owner::cancel(args, &session()?, out),
         #[cfg(feature = "tls")]
         MainCommand::Cert(args) => cert::run(args, out),
         MainCommand::Cluster(args) => cluster::run(args, &session()?, out),
@@ -335,11 +347,13 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Result(args) => progress_and_result::execute_result(args, &session()?, out),
         MainCommand::RetryAfter(args) => delays::retry_after(args, &session()?),
         MainCommand::RunNow(args) => delays::run_now(args, &session()?, out),
+        MainCommand::Send(args) => waits::send(args, &session()?, out),
         MainCommand::Service(verb) => {
             service::run(verb, CommandLine::command(), || target(cli), cli.global.timeout, json)
         }
         MainCommand::Show(args) => show::run(args, &session()?, out),
         MainCommand::Sim(args) => sim::execute(args, json, out),
+        MainCommand::Sleep(args) => waits::sleep(args, &session()?),
         MainCommand::Status(args) => status::run(args, &session()?, out),
         MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
             let args = &submit::here::with_caller_env_if(*here, args)?;
@@ -382,6 +396,8 @@ fn open_job_session(cli: &CommandLine) -> Option<Session> {
         MainCommand::Progress(_)
         | MainCommand::RetryAfter(_)
         | MainCommand::Step(_)
+        | MainCommand::Sleep(_)
+        | MainCommand::WaitFor(_)
         | MainCommand::Cursor(_) => (&[][..], false),
         MainCommand::Inputs(args) => (&[][..], !args.is_for_own_job()),
         MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
@@ -423,6 +439,7 @@ fn enclosing_job(cli: &CommandLine) -> Option<JobId> {
         | MainCommand::Result(_)
         | MainCommand::Run(_)
         | MainCommand::RunNow(_)
+        | MainCommand::Send(_)
         | MainCommand::Status(_)
         | MainCommand::Submit(_)
         | MainCommand::Update(_)

@@ -21,11 +21,14 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
 use crate::format::number::Number;
+use crate::format::queue_rules::{
+    DEFAULT_RULE, limit_exception, limit_or_default, rate_exception, rate_or_default,
+};
 use crate::format::values;
 use crate::jobs::duration::format_ms;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
-use crate::types::QueueName;
+use crate::types::{GroupName, QueueName};
 use crate::wire::message::{QueueChanged, QueueView};
 
 /// Options of `queue`.
@@ -37,6 +40,7 @@ use crate::wire::message::{QueueChanged, QueueView};
         raftq queue resume mail           end a pause or a drain\n  \
         raftq queue limit mail 4          run at most 4 jobs concurrently\n  \
         raftq queue limit mail 1 --per-group --ordered   one job per group at a time, in order\n  \
+        raftq queue limit mail 8 --group acme            an exception for one group\n  \
         raftq queue rate mail 100/1m      start at most 100 jobs per minute, evenly spaced\n  \
         raftq queue retain mail --count 1000 --age 7d    limit the finished jobs kept\n\n\
         A rule applies until it is removed, even if the queue has no jobs yet. Changes are \
@@ -109,7 +113,8 @@ pub struct LimitArgs {
     pub queue: QueueName,
 
     /// Maximum concurrent jobs (1 or more), or `none`.
-    #[arg(value_name = "N|none", value_parser = limit, allow_negative_numbers = true)]
+    #[arg(value_name = "N|none", value_parser = limit_or_default)]
+    #[arg(allow_negative_numbers = true)]
     pub limit: QueueChange,
 
     /// Apply the limit to each group separately (see submit --group). Jobs without a group are
@@ -121,6 +126,11 @@ pub struct LimitArgs {
     /// prerequisite then blocks the later jobs of its group.
     #[arg(long, requires = "per_group")]
     pub ordered: bool,
+
+    /// Give this group or owner its own limit, in place of the one for --per-group. `none` exempts
+    /// the group, and `default` ends the exception.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["per_group", "ordered"])]
+    pub group: Option<GroupName>,
 }
 
 /// Options of `queue rate`.
@@ -131,13 +141,19 @@ pub struct RateArgs {
     pub queue: QueueName,
 
     /// Jobs per period, such as 100/1m or 5/s, or `none`.
-    #[arg(value_name = "N/DUR|none", value_parser = rate, allow_negative_numbers = true)]
+    #[arg(value_name = "N/DUR|none", value_parser = rate_or_default)]
+    #[arg(allow_negative_numbers = true)]
     pub rate: QueueChange,
 
     /// Apply the rate to each group separately (see submit --group). Jobs without a group are
     /// exempt.
     #[arg(long)]
     pub per_group: bool,
+
+    /// Give this group or owner its own rate, in place of the one for --per-group. `none` exempts
+    /// the group, and `default` ends the exception.
+    #[arg(long, value_name = "NAME", conflicts_with = "per_group")]
+    pub group: Option<GroupName>,
 }
 
 /// Options of `queue retain`.
@@ -226,6 +242,16 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
         QueueCommand::Resume(args) => {
             change_queue_rule(&args.queue, QueueChange::Resume, session, out)
         }
+        QueueCommand::Limit(LimitArgs { queue, limit, group: Some(group), .. }) => {
+            groups::change_exception(queue, group, limit_exception(*limit), session, out)
+        }
+        QueueCommand::Rate(RateArgs { queue, rate, group: Some(group), .. }) => {
+            groups::change_exception(queue, group, rate_exception(*rate), session, out)
+        }
+        QueueCommand::Limit(LimitArgs { limit: DEFAULT_RULE, .. })
+        | QueueCommand::Rate(RateArgs { rate: DEFAULT_RULE, .. }) => {
+            Err(Failure::usage("`default` needs --group NAME; to remove the rule, write `none`"))
+        }
         QueueCommand::Limit(args) if args.per_group => {
             groups::change_group_rule(&args.queue, args.limit, args.ordered, session, out)
         }
@@ -280,7 +306,9 @@ fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
     let queues = args.reads.queues(session)?;
     let mut queues = queues.iter().zip(args.reads.fetch_group_rules(&queues, session)?);
     if session.json() {
-        queues.try_for_each(|(queue, per_group)| out.json(&QueueShape::new(queue, per_group)))?;
+        queues.try_for_each(|(queue, (per_group, exceptions))| {
+            out.json(&QueueShape::new(queue, per_group).with_exceptions(&exceptions))
+        })?;
         return out.flush().map(|()| Exit::Ok);
     }
     let mut table = Table::new(&[
@@ -293,7 +321,7 @@ fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
         Column::Right("CANCELLED"),
         Column::Left("RULES"),
     ]);
-    for (queue, per_group) in queues {
+    for (queue, (per_group, exceptions)) in queues {
         let counts = [
             queue.pending,
             queue.held,
@@ -304,7 +332,11 @@ fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
         ];
         let mut cells = vec![queue.name.to_string()];
         cells.extend(counts.iter().map(u64::to_string));
-        cells.push(per_group.appended_to(queue.rules_in_words()));
+        cells.push(match (per_group.appended_to(queue.rules_in_words()), exceptions.len()) {
+            (rules, 0) => rules,
+            (rules, count) if rules == "-" => format!("group-exceptions={count}"),
+            (rules, count) => format!("{rules},group-exceptions={count}"),
+        });
         table.row(cells);
     }
     table.write(out, true)?;

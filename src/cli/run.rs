@@ -12,6 +12,7 @@ use rustix::process::getpid;
 use signal_hook::consts::SIGHUP;
 
 use crate::cli::batches::{BatchArgs, BatchVerb};
+use crate::cli::checkpoints::waits;
 use crate::cli::config::flags;
 use crate::cli::cron::{CronCommand, CronOptions};
 use crate::cli::foreground::RunArgs;
@@ -46,7 +47,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let cli = match parse(&args) {
         Ok(parsed) => parsed,
-        Err(error) => return ExitCode::from(report_parse_error(&error).code()),
+        Err(error) => {
+            let exit = report_parse_error(&error);
+            if exit == Exit::Usage && is_malformed_wait(&args) {
+                waits::kill_script();
+            }
+            return ExitCode::from(exit.code());
+        }
     };
     ignore_sighup_inside_job(&cli.verb);
     warn_about_request_timeout(&cli.verb, &args);
@@ -58,10 +65,23 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(failure) if failure.is_unread && is_read_only(&cli.verb) => Exit::Ok.code(),
         Err(failure) => {
             failure.report();
+            // A closed pipe follows a wait that has its outcome.
+            if matches!(cli.verb, MainCommand::Sleep(_) | MainCommand::WaitFor(_))
+                && !failure.is_unread
+            {
+                waits::kill_script();
+            }
             failure.exit.code()
         }
     };
     ExitCode::from(code)
+}
+
+/// Returns whether a command line that was rejected is a `sleep` or a `wait-for`.
+fn is_malformed_wait(args: &[OsString]) -> bool {
+    let grammar = GlobalArgs::augment_args(Command::new("raftq")).allow_external_subcommands(true);
+    let matches = grammar.try_get_matches_from(args);
+    matches.is_ok_and(|it| matches!(it.subcommand_name(), Some("sleep" | "wait-for")))
 }
 
 /// Keeps `pkill -HUP raftq`, which is meant for nodes and workers, from failing a job. A step has
@@ -164,7 +184,7 @@ fn is_read_only(verb: &MainCommand) -> bool {
         MainCommand::Cron(options) => options.verb.is_read_only(),
         MainCommand::Batch(args) => args.is_shown(),
         MainCommand::Token(args) => args.is_shown(),
-        MainCommand::Auth(args) => args.verb.is_none(),
+        MainCommand::Auth(args) => args.is_read_only(),
         MainCommand::Backup(args) => matches!(args.verb, backup::BackupVerb::Inspect { .. }),
         MainCommand::Recover(args) => args.dry_run,
         _ => false,

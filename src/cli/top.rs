@@ -11,6 +11,7 @@ use clap::Args;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::owner_filter::owner_of;
 use crate::cli::support::resources;
 use crate::cli::support::screen::{self, Screen};
 use crate::cli::support::session::Session;
@@ -149,7 +150,9 @@ impl Activity {
         {
             self.seconds.pop_first();
         }
-        if matches!(event.change.what, What::Failed | What::Retrying) {
+        // An attempt that ends in a wait has no error.
+        let is_retry = event.change.what == What::Retrying && event.change.error.is_some();
+        if event.change.what == What::Failed || is_retry {
             self.failures.push_back(event);
             if self.failures.len() > FAILURES_MAX {
                 self.failures.pop_front();
@@ -295,15 +298,16 @@ fn render_screen(
 
 fn running_table(jobs: &[JobView], room: usize) -> Table {
     let reader = ListStyle::for_stdout();
-    let mut table = Table::new(&["RUNNING JOB", "ON", "STARTED", "JOB"].map(Column::Left));
+    let has_owners = jobs.iter().any(|job| owner_of(job).is_some());
+    let headings =
+        ["RUNNING JOB", "ON", "STARTED"].into_iter().chain(has_owners.then_some("OWNER"));
+    let mut table = Table::new(&headings.chain(["JOB"]).map(Column::Left).collect::<Vec<_>>());
     for job in jobs.iter().take(room) {
         let started = or_nothing(job.started_ms.map(|at| reader.format_time(at)));
-        table.row(vec![
-            job.id.to_string(),
-            or_nothing(job.worker.as_ref()),
-            started,
-            reader.format_job(job),
-        ]);
+        let mut cells = vec![job.id.to_string(), or_nothing(job.worker.as_ref()), started];
+        cells.extend(has_owners.then(|| or_nothing(owner_of(job))));
+        cells.push(reader.format_job(job));
+        table.row(cells);
     }
     table
 }

@@ -36,7 +36,8 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
     let correction = args.options.correction().map_err(Failure::usage)?;
     if correction.is_empty() {
         return Err(Failure::usage(
-            "nothing to change: specify --need, --slots, --job-timeout, --priority or --tag",
+            "nothing to change: specify --need, --slots, --job-timeout, --priority, --tag or \
+             --array-limit",
         ));
     }
     let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;

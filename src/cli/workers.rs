@@ -1,6 +1,7 @@
 //! The `workers` subcommand, and warnings about jobs that no worker can run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use clap::Args;
@@ -21,7 +22,7 @@ use crate::format::resources::format_free_resources;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::format_count;
-use crate::jobs::resources::{Size, WorkerResources};
+use crate::jobs::resources::{DeviceHolder, Size, WorkerResources};
 use crate::phrases::NO_WORKER_ACCEPTS;
 use crate::types::{Level, QueueName};
 use crate::wire::message::WorkerView;
@@ -38,8 +39,9 @@ const LIVE: &str = "live";
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "DETACHED counts the attempts that a worker may still be running under \
         their leases, although it is out of contact. FREE shows the free and the total amount of \
-        each resource. These columns appear only if a worker has a value, and not \
-        with --stale, --min-index or --at-index.")]
+        each resource. On a terminal, DEVICES shows the last digits and the owner of the job that \
+        holds each device (\"devices\" in JSON). These columns appear only if a worker has a \
+        value, and not with --stale, --min-index or --at-index.")]
 pub struct WorkersArgs {
     /// Read options.
     #[command(flatten)]
@@ -76,6 +78,8 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     columns.extend((!detached.is_empty()).then_some(Column::Right("DETACHED")));
     let has_resources = free.values().any(|it| !it.offered.is_empty());
     columns.extend(has_resources.then_some(Column::Left("FREE")));
+    let shows_devices = stdout().is_terminal() && free.values().any(|it| !it.holders.is_empty());
+    columns.extend(shows_devices.then_some(Column::Left("DEVICES")));
     let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
@@ -99,6 +103,10 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
         let own = free.get(&worker.id).map(format_free_resources).unwrap_or_default();
         row.extend(has_resources.then(|| own.join(" ")));
+        let holders = free.get(&worker.id).into_iter().flat_map(|it| &it.holders);
+        row.extend(
+            shows_devices.then(|| holders.map(format_holder).collect::<Vec<_>>().join(", ")),
+        );
         table.row(row);
     }
     table.write(out, true)?;
@@ -112,6 +120,13 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         ));
     }
     Ok(Exit::Ok)
+}
+
+/// Formats a held device as in `gpu 1: 9c41d7e2 (alice)`. Every subcommand accepts such a short id.
+fn format_holder(holder: &DeviceHolder) -> String {
+    let last_digits = u128::from_be_bytes(holder.job.0) & u128::from(u32::MAX);
+    let owner = holder.owner.as_ref().map(|owner| format!(" ({owner})")).unwrap_or_default();
+    format!("{} {}: {last_digits:08x}{owner}", holder.resource, holder.device)
 }
 
 /// What a job requires of a worker.

@@ -10,7 +10,9 @@ use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::owner_filter::report_skipped;
 use crate::cli::support::session::Session;
+use crate::client::bulk_changes::ChangeCounts;
 use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
@@ -24,7 +26,8 @@ use crate::types::JobId;
 /// Options of `workflow`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "A workflow is all jobs that --after and batches connect, in either \
-    direction. Name it by any of its jobs.\n\n\
+    direction. Name it by any of its jobs. Unless you are an admin, retry and cancel skip the \
+    commands that other people own.\n\n\
     Examples:\n  \
     raftq workflow show ID      show the stages and the first real error\n  \
     raftq workflow retry ID     run the failed and cancelled jobs again\n  \
@@ -125,14 +128,15 @@ fn print_changed_jobs(verb: &str, ids: &[JobId], session: &Session) {
 
 fn print_changed_count(
     id: JobId,
-    count: u64,
+    ChangeCounts { changed, skipped }: ChangeCounts,
     stale: &[JobId],
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
+    report_skipped(skipped);
     match session.json() {
-        true => out.json(&WorkflowChangedShape::new(id, count, stale)),
-        false => out.line(&count.to_string()),
+        true => out.json(&WorkflowChangedShape::new(id, changed, stale).with_skipped(skipped)),
+        false => out.line(&changed.to_string()),
     }
 }
 

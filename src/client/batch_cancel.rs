@@ -1,5 +1,8 @@
 //! Cancels the members of a batch.
 
+use std::collections::BTreeSet;
+
+use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::Client;
 use crate::client::error::Error;
 use crate::jobs::job::Status;
@@ -15,11 +18,14 @@ impl Client {
     /// cancelled; to prevent it from running, cancel it first. After an error, some members may be
     /// cancelled, and the call can be repeated.
     ///
+    /// Other people's commands are skipped. If there is nothing else to change, the call fails with
+    /// `PERMISSION_DENIED`.
+    ///
     /// # Errors
     /// - [`Error::Refused`] with `NOT_FOUND` if the callback does not exist.
     /// - [`Error::Invalid`] if the job is not a callback, or if new members keep arriving.
     pub async fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
-        self.cancel_members(callback, None, false).await
+        Ok(self.cancel_members(callback, None, false).await?.changed)
     }
 
     /// Like [`Client::cancel_batch`], optionally for one queue and including the callback. The
@@ -29,7 +35,7 @@ impl Client {
         callback: JobId,
         queue: Option<QueueName>,
         with_callback: bool,
-    ) -> Result<u64, Error> {
+    ) -> Result<ChangeCounts, Error> {
         let job = self.get(callback).await?;
         let Some(members) = job.members else {
             return Err(Error::Invalid(format!("job {callback} is not the callback of a batch")));
@@ -40,14 +46,16 @@ impl Client {
             // Closing a batch needs the same right, and closing it again changes nothing.
             self.close_batch(callback).await?;
         }
-        let mut total = 0;
+        let (mut total, mut skipped) = (0, BTreeSet::new());
         for _ in 0..PASSES_MAX {
-            let open = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            let mut open = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            open.retain(|id| !skipped.contains(id));
             let ids: Vec<JobId> = callback_to_cancel.take().into_iter().chain(open).collect();
             if ids.is_empty() {
-                return Ok(total);
+                return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
+                    .into_result();
             }
-            total += self.cancel_and_count(&ids, |_| {}).await?;
+            total += self.cancel_and_count(&ids, &mut skipped, |_| {}).await?;
         }
         Err(Error::Invalid(format!(
             "cancelled {total} jobs, but batch {callback} keeps getting new ones: cancel its \
@@ -84,20 +92,25 @@ impl Client {
         }
     }
 
-    /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished.
+    /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished, and
+    /// adds other people's jobs to `skipped`.
     pub(super) async fn cancel_and_count(
         &self,
         ids: &[JobId],
+        skipped: &mut BTreeSet<JobId>,
         mut cancelled: impl FnMut(JobId),
     ) -> Result<u64, Error> {
+        let results = self.cancel(ids).await?;
+        skipped.extend(self.denied_jobs_of_others(ids, &results).await?);
         let mut count = 0;
-        for (id, result) in ids.iter().zip(self.cancel(ids).await?) {
+        for (id, result) in ids.iter().zip(results) {
             match result {
                 Ok(_) => {
                     cancelled(*id);
                     count += 1;
                 }
                 Err(no) if matches!(no.code, Code::FailedPrecondition | Code::NotFound) => {}
+                Err(_) if skipped.contains(id) => {}
                 Err(refusal) => {
                     return Err(Error::Refused {
                         refusal: Box::new(refusal),

@@ -57,6 +57,11 @@ pub(crate) fn format_job_count(jobs: u64) -> String {
     if jobs == 1 { "1 job".into() } else { format!("{jobs} jobs") }
 }
 
+/// Says that a bulk change has left out other people's jobs, if it has.
+pub(crate) fn format_skipped_jobs(jobs: u64) -> Option<String> {
+    (jobs > 0).then(|| format!("skipped {} that other people own", format_job_count(jobs)))
+}
+
 /// Joins the words of a command so that a shell would split them the same way.
 pub(crate) fn command_line(words: &[String]) -> String {
     words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")

@@ -57,6 +57,11 @@ pub struct JobOptions {
         take turns, and can be limited separately.")]
     pub group: Option<GroupName>,
 
+    /// Submit the command in this person's name. Only for admins, after `raftq auth owners on`.
+    #[arg(long, value_name = "NAME")]
+    #[serde(deserialize_with = "from_str")]
+    pub owner: Option<GroupName>,
+
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
     #[arg(long = "in", alias = "delay", value_name = "DUR")]
     #[arg(allow_hyphen_values = true, conflicts_with = "at")]
@@ -417,6 +422,7 @@ impl JobOptions {
             delay: when.delay,
             at: when.at,
             group: self.group.or_else(|| defaults.group.clone()),
+            owner: self.owner.or_else(|| defaults.owner.clone()),
             ttl: self.ttl.or(defaults.ttl),
             job_timeout: self.job_timeout.or(defaults.job_timeout),
             retries: self.retries.or(defaults.retries),
@@ -574,6 +580,7 @@ impl JobOptions {
             at_most_once: self.at_most_once.unwrap_or_default(),
             slots: self.slots.filter(|slots| *slots != 1),
             need: NeedList::merge(self.need.iter().flatten()),
+            owner: self.owner.clone(),
             ..Setup::default()
         })
     }
@@ -589,6 +596,7 @@ impl JobOptions {
         };
         flag("priority", as_display(&self.priority));
         flag("group", as_display(&self.group));
+        flag("owner", as_display(&self.owner));
         flag("in", as_display(&self.delay));
         flag("at", as_display(&self.at));
         flag("ttl", as_display(&self.ttl));
@@ -642,7 +650,7 @@ pub(crate) fn options_json_for_job_copy(options: &Options) -> Map<String, Value>
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
             "at_ms" | "after_failed" | "hold" | "replace" | "stdin_bytes" => continue,
-            "cron" | "slot_ms" | "failed_job" | "array_size" => continue,
+            "cron" | "slot_ms" | "failed_job" | "array_size" | "array_limit" => continue,
             "delay_ms" => "in".into(),
             "timeout_ms" => "job-timeout".into(),
             "tags" => "tag".into(),

@@ -14,18 +14,19 @@ use crate::format::number::Number;
 use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::CheckpointShape;
-use crate::format::timeline::{Event, EventShape, error_and_note, timeline};
+use crate::format::shapes::signals::SignalShape;
+use crate::format::timeline::{Event, EventShape, error_and_note, timeline, view_for_timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
-use crate::jobs::groups::{GroupRules, GroupView};
+use crate::jobs::groups::{GroupException, GroupRules, GroupView};
 use crate::jobs::intake::{Intake, Progress};
 use crate::jobs::job::cause::Cause;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
-use crate::jobs::resources::{Resources, WorkerResources};
+use crate::jobs::resources::{DeviceHolder, Resources, WorkerResources};
 use crate::types::JobId;
 use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
@@ -73,6 +74,9 @@ pub struct JobShape {
     created_ms: Number,
     started_ms: Option<Number>,
     finished_ms: Option<Number>,
+    /// Who submitted the command, if the cluster records owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
     #[serde(flatten)]
     options: OptionsShape,
     /// The number of unfinished prerequisites.
@@ -92,6 +96,12 @@ pub struct JobShape {
     /// The saved steps and cursors. Present only if a single job was requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<CheckpointShape>,
+    /// The sleep or signal that the job waits for. Present only if a single job was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<SignalShape>,
+    /// The job's waits and signals. Present only if a single job was requested.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    signals: Vec<SignalShape>,
     /// An input has run again since the job produced its result, steps or cursors. Present only if
     /// a single job was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -138,16 +148,23 @@ impl JobShape {
         Self { body, timeline: Some(events), ..Self::from(job) }
     }
 
-    /// Like [`JobShape::whole`], with the job's lease, usage and checkpoints.
+    /// Like [`JobShape::whole`], with the job's lease, usage, checkpoints and signals.
     pub(crate) fn from_record(record: &JobRecord) -> Self {
-        let JobRecord { job, lease, usage, checkpoints, stale_inputs } = record;
+        let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait } = record;
+        let whole = Self::whole(job);
         let usage = usage.as_ref().zip(job.fence);
         Self {
             attempt_lease: lease.map(AttemptLeaseShape::from),
             usage: usage.map(|(usage, last)| JobUsageShape::new(usage, last)).unwrap_or_default(),
             checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
             stale_inputs: *stale_inputs,
-            ..Self::whole(job)
+            waiting_for: wait.as_ref().map(SignalShape::without_value),
+            signals: signals.iter().map(SignalShape::without_value).collect(),
+            timeline: Some(
+                timeline(&view_for_timeline(record)).into_iter().map(EventShape::from).collect(),
+            ),
+            cause: whole.cause.filter(|_| wait.is_none()),
+            ..whole
         }
     }
 
@@ -189,6 +206,7 @@ impl From<&JobView> for JobShape {
             created_ms: Number(job.created_ms.0),
             started_ms: job.started_ms.map(|at| Number(at.0)),
             finished_ms: job.finished_ms.map(|at| Number(at.0)),
+            owner: options.owner().map(ToString::to_string),
             options: OptionsShape {
                 options: job.options.clone(),
                 held_ms: job.held_ms.map(|at| Number(at.0)),
@@ -200,6 +218,8 @@ impl From<&JobView> for JobShape {
             attempt_lease: None,
             usage: JobUsageShape::default(),
             checkpoints: Vec::new(),
+            waiting_for: None,
+            signals: Vec::new(),
             stale_inputs: false,
             preview: job.preview.clone(),
             body: None,
@@ -478,12 +498,37 @@ pub struct QueueShape {
     retain: Option<RetainShape>,
     #[serde(flatten)]
     per_group: GroupRulesShape,
+    /// The groups that have their own limit or rate.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    group_exceptions: Vec<ExceptionShape>,
 }
 
 impl QueueShape {
     pub(crate) fn new(queue: &QueueView, per_group: GroupRules) -> Self {
         Self { per_group: per_group.into(), ..Self::from(queue) }
     }
+
+    pub(crate) fn with_exceptions(self, exceptions: &[GroupException]) -> Self {
+        let shape = |it: &GroupException| ExceptionShape {
+            group: it.group.to_string(),
+            limit: it.overrides_limit.then_some(it.limit),
+            rate: it.overrides_rate.then_some(it.rate),
+        };
+        Self { group_exceptions: exceptions.iter().map(shape).collect(), ..self }
+    }
+}
+
+/// One group's own rules. Null means no limit, and a missing key means the rule for all groups.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(inline, transform = schema::mark_keys_nullable)]
+pub(crate) struct ExceptionShape {
+    pub(crate) group: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<u32>")]
+    pub(crate) limit: Option<Option<u32>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Rate>")]
+    pub(crate) rate: Option<Option<Rate>>,
 }
 
 /// A queue's rules for groups. A key appears only if its rule is set.
@@ -566,6 +611,7 @@ impl From<&QueueView> for QueueShape {
             rate: queue.rate,
             retain: queue.retain.map(RetainShape::from),
             per_group: GroupRulesShape::default(),
+            group_exceptions: Vec::new(),
         }
     }
 }
@@ -599,8 +645,34 @@ pub struct WorkerShape {
     /// The part of each resource that is free.
     #[serde(skip_serializing_if = "Resources::is_empty")]
     free: Resources,
+    /// The devices that jobs hold. A shared device appears once for each job.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    devices: Vec<HeldDeviceShape>,
     incarnation: Number,
     registered_ms: Number,
+}
+
+/// A device, and the job that holds it.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct HeldDeviceShape {
+    resource: String,
+    device: String,
+    #[schemars(with = "JobId")]
+    job: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+}
+
+impl From<&DeviceHolder> for HeldDeviceShape {
+    fn from(holder: &DeviceHolder) -> Self {
+        Self {
+            resource: holder.resource.clone(),
+            device: holder.device.clone(),
+            job: holder.job.to_string(),
+            owner: holder.owner.as_ref().map(ToString::to_string),
+        }
+    }
 }
 
 impl WorkerShape {
@@ -611,7 +683,8 @@ impl WorkerShape {
         let named = all.map(|it| &it.queues).filter(|queues| !queues.is_empty());
         let queues =
             named.map(|it| it.iter().map(ToString::to_string).collect()).or(shape.queues.clone());
-        Self { detached, queues, dedicated, resources, free, ..shape }
+        let devices = all.iter().flat_map(|it| &it.holders).map(HeldDeviceShape::from).collect();
+        Self { detached, queues, dedicated, resources, free, devices, ..shape }
     }
 }
 
@@ -636,6 +709,7 @@ impl From<&WorkerView> for WorkerShape {
             tags: names(&worker.tags),
             resources: Resources::NONE,
             free: Resources::NONE,
+            devices: Vec::new(),
             incarnation: Number(worker.incarnation.0),
             registered_ms: Number(worker.registered_ms.0),
         }

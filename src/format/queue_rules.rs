@@ -1,10 +1,14 @@
 //! Parses a queue's concurrency limit and rate.
 
 use crate::format::values;
-use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::queue_rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate};
 
 const NONE: &str = "none";
+
+/// Stands for the word `default`, which ends a group's exception. The released arguments hold a
+/// [`QueueChange`], which cannot gain a variant.
+pub(crate) const DEFAULT_RULE: QueueChange = QueueChange::Resume;
 
 /// Parses `4` or `none`.
 pub fn limit(text: &str) -> Result<QueueChange, String> {
@@ -46,4 +50,26 @@ pub(crate) fn to_group_rule(change: QueueChange, ordered: bool) -> Result<GroupR
         (_, true) => Err("ordered groups need a limit per group, such as 1".into()),
         (_, false) => Err("only a limit or a rate can apply per group".into()),
     }
+}
+
+/// Like [`limit`], and parses `default` as [`DEFAULT_RULE`].
+pub(crate) fn limit_or_default(text: &str) -> Result<QueueChange, String> {
+    if text == "default" { Ok(DEFAULT_RULE) } else { limit(text) }
+}
+
+/// Turns the result of [`limit_or_default`] into a change for one group.
+pub(crate) fn limit_exception(change: QueueChange) -> ExceptionChange {
+    let QueueChange::Limit(limit) = change else { return ExceptionChange::DefaultLimit };
+    ExceptionChange::Limit(limit)
+}
+
+/// Like [`rate`], and parses `default` as [`DEFAULT_RULE`].
+pub(crate) fn rate_or_default(text: &str) -> Result<QueueChange, String> {
+    if text == "default" { Ok(DEFAULT_RULE) } else { rate(text) }
+}
+
+/// Turns the result of [`rate_or_default`] into a change for one group.
+pub(crate) fn rate_exception(change: QueueChange) -> ExceptionChange {
+    let QueueChange::Rate(rate) = change else { return ExceptionChange::DefaultRate };
+    ExceptionChange::Rate(rate)
 }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 
 use crate::format::number::Number;
 use crate::jobs::job::cause::Cause;
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{AttemptView, JobView, Status};
+use crate::jobs::signals::SignalState;
 use crate::types::{Fence, Millis};
 
 /// An event in a job's history.
@@ -110,6 +112,14 @@ pub fn timeline(job: &JobView) -> Vec<Event> {
         events.push(Event::Ended { at_ms: number(at), status: job.status.as_str() });
     }
     events
+}
+
+/// Omits the last attempt of a job that was cancelled during a wait. That attempt has no recorded
+/// end, and would seem to have run until the cancellation.
+pub(crate) fn view_for_timeline(JobRecord { job, signals, .. }: &JobRecord) -> JobView {
+    let was_waiting =
+        job.status == Status::Cancelled && signals.iter().any(|it| it.state == SignalState::Open);
+    JobView { fence: job.fence.filter(|_| !was_waiting), ..job.clone() }
 }
 
 fn past_attempt_event(past: &AttemptView, fence_before: Option<Fence>) -> Event {

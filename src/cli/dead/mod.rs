@@ -17,6 +17,7 @@ use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::owner_filter::{self, OwnerFilter};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
@@ -78,16 +79,17 @@ pub enum DeadVerb {
     /// waits until that dependency is retried and completes. Saved steps do not run again.
     /// If an input has run again since they were saved, the job needs --restart.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after] [--restart] [NEW OPTIONS]",
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID] [--ignore-after] [--restart] [NEW OPTIONS]",
         after_help = format!(
             "{SELECTION_HELP} A retry skips and reports a job that cannot run and would block an \
-             ordered group; the exit code is then 1."
+             ordered group; the exit code is then 1. It also skips the commands that you may not \
+             retry because other people own them."
         )
     )]
     Retry(PickArgs),
     /// Delete failed jobs and their output.
     #[command(
-        override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--after ID]",
+        override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--mine|--owner NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true)),
         mut_arg("restart", |arg| arg.hide(true)),
         mut_arg("need", |arg| arg.hide(true)),
@@ -95,6 +97,7 @@ pub enum DeadVerb {
         mut_arg("job_timeout", |arg| arg.hide(true)),
         mut_arg("priority", |arg| arg.hide(true)),
         mut_arg("tags", |arg| arg.hide(true)),
+        mut_arg("array_limit", |arg| arg.hide(true)),
         after_help = SELECTION_HELP
     )]
     Purge(PickArgs),
@@ -110,6 +113,10 @@ pub struct DeadListArgs {
     /// Only jobs of this group.
     #[arg(long, value_name = "NAME")]
     pub group: Option<GroupName>,
+
+    /// Only jobs of one owner.
+    #[command(flatten)]
+    pub owner: OwnerFilter,
 
     /// List the newest jobs first.
     #[arg(long)]
@@ -135,6 +142,7 @@ pub struct DeadShowArgs {
 
 /// Options of `dead retry` and `dead purge`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_group("OwnerFilter", |group| group.requires("all").conflicts_with("ids")))]
 pub struct PickArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
     /// output of `raftq list`.
@@ -152,6 +160,10 @@ pub struct PickArgs {
     /// With --all: only jobs of this group.
     #[arg(long, value_name = "NAME", requires = "all", conflicts_with = "ids")]
     pub group: Option<GroupName>,
+
+    /// Only jobs of one owner.
+    #[command(flatten)]
+    pub owner: OwnerFilter,
 
     /// With --all: only jobs after this one, to resume an interrupted run.
     #[arg(long, value_name = "ID", requires = "all")]
@@ -291,6 +303,9 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             show::show_record(&record, "now", session, out)
         }
+        DeadVerb::Retry(args) if args.all && args.options.array_limit.is_some() => {
+            Err(Failure::usage("--array-limit needs the id of an array instead of --all"))
+        }
         DeadVerb::Retry(args) => {
             let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
             let correction = args.options.correction().map_err(Failure::usage)?;
@@ -338,13 +353,15 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let mut table = Table::new(&columns);
     let (mut after, mut left, mut is_first) = (args.after, args.limit, true);
+    let owner = args.owner.resolve(session)?;
     loop {
-        let (jobs, more) = session.list(Filter {
+        let filter = Filter {
             newest: args.newest,
             previews: true,
             group: args.group.clone(),
             ..page_filter(args.queue.as_ref(), after, left)
-        })?;
+        };
+        let (jobs, more) = owner_filter::list(owner.as_ref(), filter, session)?;
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
         } else {
@@ -468,6 +485,9 @@ struct CountShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     purged: Option<Number>,
     left: Number,
+    /// The jobs that were not changed, because they have other owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Number>,
     #[serde(flatten)]
     stale: StaleShape,
 }
@@ -475,8 +495,12 @@ struct CountShape {
 /// Applies the operation once to every failed job. The whole list is fetched first. Otherwise, a
 /// retried job could fail again and reappear forever.
 fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut dead = list_all_dead(args, session)?;
+    let owner = args.owner.resolve(session)?;
+    let mut dead = list_all_dead(args, owner.as_ref(), session)?;
     let is_purge = deed == Operation::Purge;
+    let of_others =
+        if is_purge || owner.is_some() { 0 } else { exclude_jobs_of_others(&mut dead, session)? };
+    owner_filter::report_skipped(of_others);
     let skipped = if is_purge {
         BTreeMap::new()
     } else {
@@ -544,12 +568,24 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
             Operation::Retry(..) => (Some(Number(done)), None),
             Operation::Purge => (None, Some(Number(done))),
         };
-        out.json(&CountShape { retried, purged, left: Number(left), stale })?;
+        let skipped = (of_others > 0).then_some(Number(of_others));
+        out.json(&CountShape { retried, purged, left: Number(left), skipped, stale })?;
     } else {
         out.line(&done.to_string())?;
     }
     out.flush()?;
     Ok(exit)
+}
+
+/// Removes other people's jobs unless the caller is an admin, and returns their number.
+fn exclude_jobs_of_others(dead: &mut Vec<FailedJob>, session: &Session) -> Result<u64, Failure> {
+    let listed = dead.len();
+    if dead.iter().any(|it| it.job.options().owner().is_some()) {
+        let settings = session.owner_settings()?;
+        let may_change = |owner: &GroupName| settings.is_admin || owner.as_str() == settings.caller;
+        dead.retain(|it| it.job.options().owner().is_none_or(may_change));
+    }
+    Ok((listed - dead.len()) as u64)
 }
 
 /// Removes the jobs that must not be retried. Returns those that would block an ordered group, each
@@ -589,14 +625,18 @@ struct FailedJob {
     finished_ms: Option<Millis>,
 }
 
-fn list_all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failure> {
+fn list_all_dead(
+    args: &PickArgs,
+    owner: Option<&GroupName>,
+    session: &Session,
+) -> Result<Vec<FailedJob>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
         let filter = Filter {
             group: args.group.clone(),
             ..page_filter(args.queue.as_ref(), after, u64::MAX)
         };
-        let (jobs, more) = session.list(filter)?;
+        let (jobs, more) = owner_filter::list(owner, filter, session)?;
         after = jobs.last().map(|job| job.id).filter(|_| more);
         let failed =
             |job: JobView| FailedJob { finished_ms: job.finished_ms, job: Outline::from_job(job) };
@@ -637,9 +677,9 @@ fn resume_command(
     };
     let queue = args.queue.as_ref().map(|queue| format!(" --queue {queue}")).unwrap_or_default();
     let group = args.group.as_ref().map(|name| format!(" --group={}", quote(name.as_str())));
-    let group = group.unwrap_or_default();
+    let (group, owner) = (group.unwrap_or_default(), args.owner.flags());
     let after = after.map(|id| format!(" --after {id}")).unwrap_or_default();
-    format!("{} dead {verb} --all{queue}{group}{after}", session.program())
+    format!("{} dead {verb} --all{queue}{group}{owner}{after}", session.program())
 }
 
 #[cfg(test)]

@@ -63,8 +63,8 @@ shell functions and RAFTQ_ variables are not passed on.
 
 The exit code is the command's, or 128 plus the number of the signal that killed it. It is 124 \
 after a timeout, 126 if the command cannot start, and 127 if it does not exist. It is 125 if the \
-output is incomplete, if a restart repeated or lost stdout, or if the job ended for another \
-reason. If the job is not accepted, the exit code is that of submit.";
+output is incomplete, if a restart or a wait repeated or lost stdout, or if the job ended for \
+another reason. If the job is not accepted, the exit code is that of submit.";
 
 /// Options of `run`.
 #[derive(Clone, Debug, Args)]

@@ -1,5 +1,6 @@
 //! Copies the output of the job of `run` while it runs.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::cli::whole_output::{self, Chunk, CopyError, Next, Position};
+use crate::format::shapes::signals::describe_wait;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
@@ -33,6 +35,10 @@ pub(super) struct OutputStreamer<'a> {
     out: &'a mut Out,
     /// The next byte to print, once the job has started.
     position: Option<Position>,
+    /// That attempt has ended, and a read has reached the end of its output.
+    has_read_end: bool,
+    /// The last attempt after which the job was checked for a wait.
+    checked_for_wait: Option<Fence>,
     /// Whether this process has submitted the job. Otherwise it starts with the latest attempt.
     is_new: bool,
     printed: Printed,
@@ -86,6 +92,8 @@ impl<'a> OutputStreamer<'a> {
             deadline,
             out,
             position: None,
+            has_read_end: false,
+            checked_for_wait: None,
             is_new,
             printed: Printed::default(),
             has_caught_up: false,
@@ -119,6 +127,19 @@ impl<'a> OutputStreamer<'a> {
                 narrate(&format!("raftq: the job has not started yet; see {program} why {id}"));
             }
             pause = if self.print_available()? { PAUSE_MIN } else { PAUSE_MAX.min(pause * 5 / 4) };
+            self.announce_wait(&job);
+        }
+    }
+
+    fn announce_wait(&mut self, job: &JobView) {
+        if job.held_ms.is_none()
+            || std::mem::replace(&mut self.checked_for_wait, job.fence) == job.fence
+        {
+            return;
+        }
+        let record = ReadArgs::default().fetch_record(self.id, false, self.session);
+        if let Some(wait) = record.ok().and_then(|record| record.wait) {
+            narrate(&format!("raftq: job {} {}", self.id, describe_wait(&wait)));
         }
     }
 
@@ -156,12 +177,20 @@ impl<'a> OutputStreamer<'a> {
             self.end_attempt(job)?;
         }
         if self.is_new || self.position.is_some() {
-            if job.past.len() >= PAST_MAX && job.past.iter().all(|past| past.fence > current) {
+            let mut fences: BTreeSet<Fence> = job.past.iter().map(|past| past.fence).collect();
+            // An attempt that ended in a wait is known only by its usage.
+            if job.attempt > 1
+                && job.past.len() < PAST_MAX
+                && let Ok(usage) = self.session.client().usage(self.id)
+            {
+                fences.extend(usage.attempts.iter().map(|it| it.fence).filter(|it| *it < latest));
+            }
+            if fences.len() >= PAST_MAX && fences.iter().all(|fence| *fence > current) {
                 self.has_missed_output = true;
                 narrate(&format!("raftq: job {} may have restarted more often than shown", job.id));
             }
-            for past in job.past.iter().filter(|it| current < it.fence && it.fence < latest) {
-                self.begin_attempt(past.fence);
+            for fence in fences.into_iter().filter(|it| current < *it && *it < latest) {
+                self.begin_attempt(fence);
                 self.end_attempt(job)?;
             }
         }
@@ -172,6 +201,7 @@ impl<'a> OutputStreamer<'a> {
     fn begin_attempt(&mut self, fence: Fence) {
         self.position = Some(Position::start(self.id, fence));
         self.gap = None;
+        self.has_read_end = false;
     }
 
     /// Prints the rest of an attempt that another has replaced, and mentions the restart.
@@ -180,7 +210,7 @@ impl<'a> OutputStreamer<'a> {
         if past.is_some_and(|past| UNSTARTED.is_in(&past.error)) {
             return Ok(());
         }
-        self.has_caught_up = false;
+        self.has_caught_up = self.has_read_end;
         self.print_available()?;
         self.is_repeated = self.printed.has_stdout;
         self.has_missed_output |= !self.has_caught_up || self.gap.is_some();
@@ -232,6 +262,8 @@ impl<'a> OutputStreamer<'a> {
             self.has_caught_up |= piece.dropped == 0
                 && matches!(piece.next, Next::Later | Next::End)
                 && (piece.bytes.is_empty() || piece.layout.is_some());
+            self.has_read_end |=
+                piece.next == Next::End && piece.dropped == 0 && piece.bytes.is_empty();
             let Chunk { dropped, bytes, layout: Some(layout), next } = &piece else { break };
             if bytes.is_empty() {
                 break;

@@ -58,11 +58,14 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Jobs",
         &[
             "submit", "run", "get", "status", "list", "wait", "cancel", "run-now", "update",
-            "logs", "result", "inputs", "show", "why", "dead", "workflow",
+            "send", "logs", "result", "inputs", "show", "why", "dead", "workflow",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
-    ("Workers", &["worker", "workers", "step", "cursor", "progress", "retry-after"]),
+    (
+        "Workers",
+        &["worker", "workers", "step", "cursor", "sleep", "wait-for", "progress", "retry-after"],
+    ),
     ("Monitoring", &["top", "watch", "health", "log"]),
     ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
     ("Access", &["token", "auth", "cert"]),

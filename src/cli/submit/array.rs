@@ -49,6 +49,7 @@ struct Plan {
     template: Template,
     defaults: JobOptions,
     values: Vec<[String; 2]>,
+    limit: Option<u32>,
 }
 
 impl Plan {
@@ -84,8 +85,8 @@ impl Plan {
             ..resolve_local_references(args.options.clone(), is_stdin_free)
                 .map_err(Failure::usage)?
         };
-        let queue = args.queue.clone();
-        Ok(Self { id, queue, body, template, defaults, values: array.element_values()? })
+        let (queue, limit) = (args.queue.clone(), array.limit()?);
+        Ok(Self { id, queue, body, template, defaults, values: array.element_values()?, limit })
     }
 
     /// Iterates over the elements, starting at a position.
@@ -183,7 +184,14 @@ impl Plan {
         };
         let own = own.options().map_err(Failure::usage)?.unwrap_or_default();
         let array_size = u32::try_from(self.values.len()).ok();
-        let setup = Setup { array_size, array_digest: Some(digest), ..Setup::default() }.shared();
+        let setup = Setup {
+            array_size,
+            array_digest: Some(digest),
+            array_limit: self.limit,
+            owner: asked.owner.clone(),
+            ..Setup::default()
+        }
+        .shared();
         let options = Options::shared(Options { setup, ..Options::clone(&own) });
         Ok(NewJob { id: self.id, queue: self.queue.clone(), body: self.body.clone(), options })
     }

@@ -9,6 +9,7 @@ use clap::Args;
 use crate::cli::submit::range;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::text_stream::TextStream;
+use crate::format::shapes::correction::ArrayLimit;
 use crate::jobs::dependencies::array::ELEMENTS_MAX;
 use crate::phrases::{LOOKS_LIKE_UTF16, NOT_UTF8, NOTHING_SUBMITTED, ZERO_BYTE};
 
@@ -20,11 +21,13 @@ const LINES_BYTES_MAX: usize = 256 << 20;
 
 /// The flags that make `submit` create an array.
 #[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("elements").args(["array", "each_line"]).multiple(true))]
 pub(in crate::cli) struct ArrayArgs {
     /// Submit one job per index, such as 1-100, 0-90:10 or 1,5,8-10, and print one id for them all.
     ///
     /// {index} is replaced wherever --csv replaces a column. The id works with wait, status,
     /// cancel, dead retry and --after. With --wait, the command ends like `raftq wait ID`.
+    /// 1-100%5 is short for 1-100 with --array-limit 5.
     #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
     #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
     array: Option<String>,
@@ -35,6 +38,10 @@ pub(in crate::cli) struct ArrayArgs {
     #[arg(long, value_name = "FILE|-")]
     #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
     pub(super) each_line: Option<PathBuf>,
+
+    /// Run at most N elements of the array at once. `raftq update` changes the limit.
+    #[arg(long, value_name = "N", allow_negative_numbers = true, requires = "elements")]
+    array_limit: Option<ArrayLimit>,
 }
 
 impl ArrayArgs {
@@ -42,10 +49,26 @@ impl ArrayArgs {
         self.array.is_some() || self.each_line.is_some()
     }
 
+    /// Returns the parts of `--array` before and after `%`.
+    fn range_and_limit(&self) -> (&str, Option<&str>) {
+        let text = self.array.as_deref().unwrap_or_default();
+        text.split_once('%').map_or((text, None), |(range, limit)| (range, Some(limit.trim())))
+    }
+
+    /// Returns how many elements may run at once.
+    pub(super) fn limit(&self) -> Result<Option<u32>, Failure> {
+        let limit = match (self.range_and_limit().1, self.array_limit) {
+            (Some(_), Some(_)) => Err("specify %N or --array-limit, not both".into()),
+            (Some(text), None) => text.parse().map(|ArrayLimit(limit)| limit),
+            (None, flag) => Ok(flag.and_then(|limit| limit.0)),
+        };
+        limit.map_err(|why: String| input_error("--array", &why))
+    }
+
     /// Returns each element's index and line.
     pub(super) fn element_values(&self) -> Result<Vec<[String; 2]>, Failure> {
         let Some(path) = &self.each_line else {
-            let indexes = range::parse_indexes(self.array.as_deref().unwrap_or_default());
+            let indexes = range::parse_indexes(self.range_and_limit().0);
             let indexes = indexes.map_err(|why| input_error("--array", &why))?;
             return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
         };

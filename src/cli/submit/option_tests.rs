@@ -14,9 +14,10 @@ use crate::jobs::options::{Options, Shown};
 use crate::types::JobId;
 
 /// Each flag with a value, after the flag that it requires. `TEXT` has any length.
-const SAMPLES: [&str; 33] = [
+const SAMPLES: [&str; 34] = [
     "--priority 9",
     "--group TEXT",
+    "--owner TEXT",
     "--in 7s",
     "--at 2036-11-27T10:00:00Z",
     "--ttl 7s",
@@ -51,8 +52,8 @@ const SAMPLES: [&str; 33] = [
     "--stdin TEXT",
 ];
 
-/// A copy starts on its own.
-const NOT_COPIED: [&str; 4] = ["at", "after", "after-failed", "in-batch"];
+/// A copy starts on its own, and gets its own owner.
+const NOT_COPIED: [&str; 5] = ["owner", "at", "after", "after-failed", "in-batch"];
 
 /// `get` shows the start time with the status.
 const NOT_DESCRIBED: [&str; 2] = ["in", "at"];
@@ -99,7 +100,10 @@ fn each_option_is_handled_by_flags_json_description_and_memory_size() {
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();
     // Only `submit --array` sets the options of an array, and only `run` the shortest lease.
-    let has_flag = |name: &&str| !name.starts_with("array_") && *name != "lease_min_ms";
+    // The leader sets `owner_is_admin`.
+    let has_flag = |name: &&str| {
+        !name.starts_with("array_") && !["lease_min_ms", "owner_is_admin"].contains(name)
+    };
     untested.extend(Setup::TABLE.iter().map(|row| row.0).filter(has_flag));
     for line in SAMPLES {
         let (required, own) = line.rsplit_once("--").unwrap();

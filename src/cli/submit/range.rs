@@ -6,12 +6,6 @@ use crate::jobs::dependencies::array::ELEMENTS_MAX;
 
 /// Parses a list such as `1-100`, `0-90:10` or `1,5,8-10`. A leading zero sets the width.
 pub(super) fn parse_indexes(text: &str) -> Result<Vec<String>, String> {
-    if text.contains('%') {
-        return Err("%N is not supported\n\
-            To limit how many elements run at once, give the array its own --queue, on which an \
-            admin has run `raftq queue limit`."
-            .into());
-    }
     let (mut indexes, mut seen) = (Vec::new(), BTreeSet::new());
     for part in text.split(',').map(str::trim) {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));

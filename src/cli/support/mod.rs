@@ -3,7 +3,6 @@
 pub(crate) mod added_args;
 pub mod addresses;
 pub(super) mod change_wait;
-pub(super) mod checkpoints;
 pub(super) mod container_init;
 pub mod credentials;
 pub mod deadline;
@@ -16,6 +15,7 @@ pub mod output;
 pub(in crate::cli) mod own_attempt;
 #[cfg(feature = "tls")]
 pub(super) mod owned_files;
+pub(super) mod owner_filter;
 pub mod progress_line;
 pub(super) mod purge_preview;
 pub(super) mod queue_advice;

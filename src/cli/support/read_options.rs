@@ -6,7 +6,7 @@ use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::session::Session;
 use crate::client::reads::Page;
 use crate::format::values;
-use crate::jobs::groups::{GroupRules, QueueGroups};
+use crate::jobs::groups::{GroupException, GroupRules, QueueGroups};
 use crate::jobs::job::JobView;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::reason::DetailedExplanation;
@@ -162,21 +162,23 @@ impl ReadArgs {
         groups.cloned().ok_or_else(|| unexpected_reply(&reply))
     }
 
-    /// Fetches each queue's rules for groups, in order.
+    /// Fetches each queue's rules for groups and their exceptions, in order.
     pub(in crate::cli) fn fetch_group_rules(
         &self,
         queues: &[QueueView],
         session: &Session,
-    ) -> Result<Vec<GroupRules>, Failure> {
+    ) -> Result<Vec<(GroupRules, Vec<GroupException>)>, Failure> {
         let mut rules = Vec::new();
         for page in queues.chunks(LIST_QUEUES_MAX) {
             let names = page.iter().map(|queue| queue.name.clone()).collect();
             let read = Request::ListGroups { queues: names, limit: 0 };
             match session.read_if_supported(read, self.consistency())? {
-                Some(Reply::Groups(page)) => rules.extend(page.iter().map(|queue| queue.rules)),
+                Some(Reply::Groups(page)) => {
+                    rules.extend(page.into_iter().map(|queue| (queue.rules, queue.exceptions)))
+                }
                 Some(reply) => return Err(unexpected_reply(&reply)),
                 // A cluster that has an older node cannot have these rules.
-                None => return Ok(vec![GroupRules::default(); queues.len()]),
+                None => return Ok(vec![Default::default(); queues.len()]),
             }
         }
         Ok(rules)
@@ -206,7 +208,7 @@ impl ReadArgs {
 
 /// Returns the error for a response of the wrong kind. This cannot happen, because the client
 /// library rejects such responses.
-fn unexpected_reply(reply: &Reply) -> Failure {
+pub(in crate::cli) fn unexpected_reply(reply: &Reply) -> Failure {
     let text = format!("a node sent an unexpected response of kind 0x{:02x}", reply.kind());
     Failure::other(text)
 }

@@ -28,6 +28,16 @@ impl Elements {
         self.0.get(&array).map_or(&[], |it| &it.ids)
     }
 
+    /// Returns the arrays whose elements are retried without them.
+    #[cfg(feature = "server")]
+    pub(super) fn pending_arrays(&self) -> Vec<JobId> {
+        self.0
+            .iter()
+            .filter(|(_, it)| !it.has_array && !it.ids.is_empty())
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     /// Returns the jobs to change for one id.
     fn jobs_to_change_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
         let own = self.0.get(&id).is_none_or(|it| it.has_array).then_some(id);

@@ -53,7 +53,7 @@ impl Client {
             }
         }
         let explained = blocked.into_iter().filter_map(|(id, cause)| {
-            let group = ordered.get(&id)?.options().group.as_ref()?;
+            let group = ordered.get(&id)?.options().group_or_owner()?;
             let (other, status) = (cause.id, cause.status.as_str());
             let text = format!(
                 "it would block the ordered group {:?} while it waits for the {status} job \
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<BTreeMap<JobId, &'a Outline>, Error> {
         let (mut is_ordered, mut found) = (BTreeMap::new(), BTreeMap::new());
         for job in listed {
-            if job.options().group.is_none() || !job.options().is_tied() {
+            if job.options().group_or_owner().is_none() || !job.options().is_tied() {
                 continue;
             }
             if !is_ordered.contains_key(&job.queue) {

@@ -42,6 +42,10 @@ impl Client {
         ids: &[JobId],
         correction: &Correction,
     ) -> Result<(Results, Vec<UpdatedArray>), Error> {
+        // An array's limit does not concern its elements.
+        if (Correction { array_limit: None, ..correction.clone() }).is_empty() {
+            return Ok((self.send_correction(ids, correction, false).await?, Vec::new()));
+        }
         let pending_array = |job: JobView| {
             job.options?.array_size().filter(|_| job.status == Status::Pending)?;
             Some((job.id, job.members?.submitted()))
@@ -94,6 +98,14 @@ impl Client {
         correction: &Correction,
         mode: RetryMode,
     ) -> Result<Results, Error> {
+        if correction.array_limit.is_some() {
+            // An array that is still pending is not retried with its elements.
+            let limit = Correction { array_limit: correction.array_limit, ..Correction::default() };
+            let results = self.send_correction(&elements.pending_arrays(), &limit, false).await?;
+            if let Some(refusal) = results.into_iter().find_map(Result::err) {
+                return Err(Error::Refused { refusal: Box::new(refusal), story: Box::default() });
+            }
+        }
         let results = self.correct_and_retry(&elements.expand(ids), correction, mode).await?;
         Ok(elements.collapse(ids, results))
     }

@@ -5,6 +5,7 @@ mod arrays;
 mod blocked_retries;
 #[cfg(feature = "server")]
 mod corrections;
+mod owners;
 mod retry_order;
 mod workflows;
 
@@ -27,6 +28,7 @@ use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 pub(crate) use crate::client::bulk_changes::arrays::Elements;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::bulk_changes::blocked_retries::Outline;
+pub(crate) use crate::client::bulk_changes::owners::ChangeCounts;
 
 /// Jobs that are fetched at once. Each may have a large output.
 const FETCHED_MAX: usize = 128;

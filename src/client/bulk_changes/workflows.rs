@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::client::bulk_changes::ChangeCounts;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
@@ -34,11 +35,14 @@ impl Client {
     /// Retries all failed and cancelled jobs of a job's [workflow](Client::workflow) as one
     /// operation, and returns their number. Completed jobs do not run again.
     ///
+    /// Other people's commands are skipped. If there is nothing else to change, the call fails with
+    /// `PERMISSION_DENIED`.
+    ///
     /// # Errors
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
-        self.retry_workflow_with_observer(id, |_| {}).await
+        Ok(self.retry_workflow_with_observer(id, |_| {}).await?.changed)
     }
 
     /// Like [`Client::retry_workflow`], and passes each retried job to `retried`.
@@ -46,35 +50,41 @@ impl Client {
         &self,
         id: JobId,
         mut retried: impl FnMut(JobId),
-    ) -> Result<u64, Error> {
+    ) -> Result<ChangeCounts, Error> {
         let ids = self.whole_workflow(id).await?.retryable;
         let results = self.retry(&ids).await?;
         ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
+        let skipped = self.denied_jobs_of_others(&ids, &results).await?;
         let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
         // Another client may have retried or purged a job, which is not an error.
-        let left = BTreeSet::from_iter(retryable);
+        let left = &BTreeSet::from_iter(retryable) - &skipped;
         let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
         if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
             let (all, why) = (ids.len(), &refusal.message);
             let message = format!("retried {count} of {all} jobs, but not job {id}: {why}");
             return Err(rejection(Refusal { message, ..refusal }));
         }
-        if let Some(first) = first_failure.filter(|it| PURGED_INPUT.is_in(&it.error)) {
+        if let Some(first) =
+            first_failure.filter(|it| PURGED_INPUT.is_in(&it.error) && !skipped.contains(&it.id))
+        {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection(Refusal::failed_precondition(message)));
         }
-        Ok(count as u64)
+        ChangeCounts { changed: count as u64, skipped: skipped.len() as u64 }.into_result()
     }
 
     /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
     /// operation, and returns their number.
     ///
+    /// Other people's commands are skipped. If there is nothing else to change, the call fails with
+    /// `PERMISSION_DENIED`.
+    ///
     /// # Errors
     /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call
     /// can be repeated.
     pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
-        self.cancel_workflow_with_observer(id, |_| {}).await
+        Ok(self.cancel_workflow_with_observer(id, |_| {}).await?.changed)
     }
 
     /// Like [`Client::cancel_workflow`], and passes each cancelled job to `cancelled`.
@@ -82,14 +92,16 @@ impl Client {
         &self,
         id: JobId,
         mut cancelled: impl FnMut(JobId),
-    ) -> Result<u64, Error> {
-        let mut total = 0;
+    ) -> Result<ChangeCounts, Error> {
+        let (mut total, mut skipped) = (0, BTreeSet::new());
         for _ in 0..PASSES_MAX {
-            let ids = self.whole_workflow(id).await?.unfinished;
+            let mut ids = self.whole_workflow(id).await?.unfinished;
+            ids.retain(|id| !skipped.contains(id));
             if ids.is_empty() {
-                return Ok(total);
+                return ChangeCounts { changed: total, skipped: skipped.len() as u64 }
+                    .into_result();
             }
-            total += self.cancel_and_count(&ids, &mut cancelled).await?;
+            total += self.cancel_and_count(&ids, &mut skipped, &mut cancelled).await?;
         }
         Err(rejection(Refusal::failed_precondition(format!(
             "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \

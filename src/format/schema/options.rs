@@ -10,8 +10,8 @@ use crate::format::number::Number;
 use crate::jobs::options::Options;
 
 /// The keys of a job that a cron rejects.
-const NOT_IN_CRONS: [&str; 7] =
-    ["id", "wait", "at", "after", "after-failed", "in-batch", "replace"];
+const NOT_IN_CRONS: [&str; 8] =
+    ["id", "wait", "at", "after", "after-failed", "in-batch", "replace", "owner"];
 
 /// Describes the job that a cron submits.
 pub(crate) struct CronJob;

@@ -71,11 +71,15 @@ pub(crate) fn format_step_duration(saved: &Checkpoint) -> String {
     saved.duration_ms.map(round).map(format_ms).unwrap_or_default()
 }
 
-/// Returns a value if it is one short line of text, and its size otherwise.
 pub(crate) fn format_value(saved: &Checkpoint) -> String {
+    format_line_or_size(&saved.value)
+}
+
+/// Returns a value if it is one short line of text, and its size otherwise.
+pub(super) fn format_line_or_size(value: &[u8]) -> String {
     let is_short =
         |text: &&str| !text.contains('\n') && text.chars().nth(SHOWN_CHARS_MAX).is_none();
-    let text = str::from_utf8(&saved.value).ok().map(|text| text.trim_end_matches('\n'));
-    let size = || format!("({})", format_bytes(saved.value.len() as u64));
+    let text = str::from_utf8(value).ok().map(|text| text.trim_end_matches('\n'));
+    let size = || format!("({})", format_bytes(value.len() as u64));
     text.filter(is_short).map_or_else(size, String::from)
 }

@@ -1,5 +1,6 @@
 //! The options that correct an existing job, as flags, JSON keys and form fields.
 
+use std::fmt;
 use std::str::FromStr;
 
 use clap::Args;
@@ -7,6 +8,7 @@ use clap::Args;
 use crate::format::display::quote;
 use crate::format::job_options::{Pause, Priority};
 use crate::format::resources::NeedList;
+use crate::jobs::dependencies::array::ELEMENTS_MAX;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Tags;
@@ -36,6 +38,10 @@ pub struct CorrectionOptions {
     /// Replace all tags of the job, or remove them with ''. Repeatable.
     #[arg(long = "tag", value_name = "TAG")]
     pub(crate) tags: Option<Vec<TagOrNothing>>,
+
+    /// Change how many elements of an array run at once, or remove the limit with `none`.
+    #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
+    pub(crate) array_limit: Option<ArrayLimit>,
 }
 
 impl CorrectionOptions {
@@ -49,6 +55,7 @@ impl CorrectionOptions {
             tags: self.tags.as_ref().map(tags),
             slots: self.slots,
             need: needs.map(|(name, amount)| (name.to_owned(), amount)).collect(),
+            array_limit: self.array_limit.map(|limit| limit.0.unwrap_or(0)),
         };
         let fault = if correction.is_empty() { None } else { correction.validation_error() };
         fault.map_or(Ok(correction), Err)
@@ -63,6 +70,7 @@ impl CorrectionOptions {
             .chain(self.slots.map(|slots| ("slots", slots.to_string())))
             .chain(self.job_timeout.map(|it| ("job-timeout", limit(it))))
             .chain(self.priority.map(|priority| ("priority", priority.to_string())))
+            .chain(self.array_limit.map(|limit| ("array-limit", limit.to_string())))
             .chain(self.tags.iter().flatten().map(|it| ("tag", tag(it))));
         all.map(|(name, value)| format!(" --{name} {}", quote(&value))).collect::<Vec<_>>().concat()
     }
@@ -96,5 +104,30 @@ impl FromStr for TagOrNothing {
     fn from_str(text: &str) -> Result<Self, String> {
         let tag = (!text.is_empty()).then(|| Tag::new(text)).transpose();
         tag.map(Self).map_err(|error| error.to_string())
+    }
+}
+
+/// How many elements of an array may run at once, or `none`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ArrayLimit(pub(crate) Option<u32>);
+
+impl FromStr for ArrayLimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(limit @ 1..=ELEMENTS_MAX) => Ok(Self(Some(limit))),
+            _ if text == "none" => Ok(Self(None)),
+            _ => Err(format!("invalid limit `{text}`: expected 1 to {ELEMENTS_MAX}, or none")),
+        }
+    }
+}
+
+impl fmt::Display for ArrayLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(limit) => limit.fmt(f),
+            None => f.write_str("none"),
+        }
     }
 }

@@ -91,13 +91,25 @@ pub(crate) struct WorkflowChangedShape {
     #[schemars(with = "JobId")]
     id: String,
     changed: Number,
+    /// The jobs that were not changed, because they have other owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Number>,
     #[serde(flatten)]
     stale: StaleShape,
 }
 
 impl WorkflowChangedShape {
     pub(crate) fn new(id: JobId, changed: u64, stale: &[JobId]) -> Self {
-        Self { id: id.to_string(), changed: Number(changed), stale: StaleShape::new(stale) }
+        Self {
+            id: id.to_string(),
+            changed: Number(changed),
+            skipped: None,
+            stale: StaleShape::new(stale),
+        }
+    }
+
+    pub(crate) fn with_skipped(self, skipped: u64) -> Self {
+        Self { skipped: (skipped > 0).then_some(Number(skipped)), ..self }
     }
 }
 

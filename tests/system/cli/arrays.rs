@@ -244,7 +244,11 @@ fn invalid_array_submits_nothing() {
     let cluster = Cluster::start("array invalid", 1, &[]);
     for (line, reason) in [
         ("submit --array 1-100001 -- true", "at most 100000"),
-        ("submit --array 1-9%4 -- true", "admin"),
+        ("submit --array 1-9%0 -- true", "1 to 100000"),
+        ("submit --array 1-9%100001 -- true", "1 to 100000"),
+        ("submit --array 1-9% -- true", "invalid limit"),
+        ("submit --array 1-9%2 --array-limit 2 -- true", "not both"),
+        ("submit --array-limit 2 -- true", "--array"),
         ("submit --array 1-3 -- echo {line}", "unknown placeholder"),
         ("submit --array 1-3 --stdout {name} -- true", "placeholder"),
         ("submit --array 1-3 --csv - -- true", "cannot be used with"),
@@ -268,4 +272,33 @@ fn invalid_array_submits_nothing() {
         assert_fails(&output, 2, reason);
     }
     assert_eq!(cluster.ok(&["list", "--json"]), "");
+}
+
+#[test]
+fn array_limit_is_set_changed_and_removed() {
+    let cluster = Cluster::start("array limit", 1, &["--slots", "8"]);
+    let gate = Gate::new(&cluster, "gate");
+    let limit = |id: &str| cluster.json(&["get", id])["array_limit"].as_u64();
+    let await_running = |count| {
+        let running = || cluster.ok(&["list", "--status", "running", "--json"]).lines().count();
+        until("the elements run", || (running() == count).then_some(()));
+    };
+    let id =
+        submit(&cluster, &["--array", "1-6%2"], &format!("[ {{index}} != 1 ] && {}", gate.shell()));
+    assert_eq!(limit(&id), Some(2));
+    until("the failure", || (count(&cluster, &id, "failed") == 1).then_some(()));
+    await_running(2);
+    cluster.ok(&["update", &id, "--array-limit", "3"]);
+    await_running(3);
+    cluster.ok(&["dead", "retry", &id, "--array-limit", "4"]);
+    assert_eq!(limit(&id), Some(4));
+    cluster.ok(&["update", &id, "--array-limit", "none", "--priority", "9"]);
+    assert_eq!(limit(&id), None);
+    await_running(5);
+    gate.open();
+
+    let largest = submit(&cluster, &["--array", "1", "--array-limit", "100000"], "true");
+    assert_eq!(limit(&largest), Some(100_000));
+    let single = submit(&cluster, &["--in", "1h"], "true");
+    assert!(!cluster.raftq(&["update", &single, "--array-limit", "1"]).status.success());
 }

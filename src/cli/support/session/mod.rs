@@ -29,6 +29,7 @@ use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::AttemptNote;
+use crate::jobs::owners::OwnerSettings;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{CronName, Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::crons::{CronAdded, CronChanged};
@@ -482,6 +483,15 @@ impl Session {
     /// Returns the tokens, and whether they are required.
     pub fn tokens(&self) -> Result<(bool, Vec<TokenView>), Failure> {
         self.told(self.client.tokens(), Effect::Reads)
+    }
+
+    pub(in crate::cli) fn owner_settings(&self) -> Result<OwnerSettings, Failure> {
+        self.told(crate::tasks::block_on(self.async_client().owner_settings()), Effect::Reads)
+    }
+
+    /// Sends a request for which the client has no method. Pass the result to [`Session::told`].
+    pub(in crate::cli) fn call(&self, request: Request) -> Result<Reply, Error> {
+        self.client.call(request, CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME)))
     }
 
     /// Leaves a note on a running attempt. The request times out after `limit`, if that is set.

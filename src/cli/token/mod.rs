@@ -1,5 +1,7 @@
 //! The `token` and `auth` subcommands: manage tokens, and whether local users need one.
 
+pub(super) mod owners;
+
 use std::fs::File;
 use std::io::Read;
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! The `get`, `list`, `wait` and `cancel` subcommands.
 
+pub(super) mod by_owner;
+
 use clap::Args;
 
 use crate::cli::arrays;
@@ -11,6 +13,7 @@ use crate::cli::support::job_ids::Purpose;
 pub use crate::cli::support::job_output::describe_end;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
 use crate::cli::support::read_options::{ReadArgs, Seen};
 use crate::cli::support::result_collector::Collector;
 use crate::cli::support::session::Session;
@@ -20,6 +23,7 @@ use crate::format::json::{ChangedShape, FailedShape, JobShape};
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::timeline;
 use crate::format::{times, values};
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
@@ -59,6 +63,10 @@ pub struct ListArgs {
     /// Only jobs of this group.
     #[arg(long, value_name = "NAME")]
     pub group: Option<GroupName>,
+
+    /// Only jobs of one owner.
+    #[command(flatten)]
+    pub owner: OwnerFilter,
 
     /// Only the jobs of this batch, in submission order.
     #[arg(long, value_name = "ID")]
@@ -159,12 +167,7 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     if session.json() {
         out.json(&JobShape::from_record(&record))?;
     } else {
-        print_job_details(
-            &record.job,
-            show::record_fields(&record, session),
-            args.reads.when(),
-            out,
-        )?;
+        print_job_details(&record, show::record_fields(&record, session), args.reads.when(), out)?;
         out.flush()?;
         arrays::advice::print_elements_hint(&record.job, session);
     }
@@ -173,7 +176,11 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
 
 #[must_use]
 pub fn table() -> Table {
-    Table::new(&[
+    Table::new(&columns(false))
+}
+
+fn columns(with_owner: bool) -> Vec<Column> {
+    let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
         Column::Left("STATUS"),
@@ -182,23 +189,34 @@ pub fn table() -> Table {
         Column::Right("EXIT"),
         Column::Right("DONE"),
         Column::Left("CREATED"),
-        // Scripts select columns by position, so the column that contains spaces comes last.
-        Column::Left("JOB"),
-    ])
+    ];
+    columns.extend(with_owner.then_some(Column::Left("OWNER")));
+    // Scripts select columns by position, so the column that contains spaces comes last.
+    columns.push(Column::Left("JOB"));
+    columns
+}
+
+/// Returns whether a table of these jobs has a column for owners, which only a terminal gets.
+pub(super) fn shows_owners(jobs: &[JobView]) -> bool {
+    ListStyle::for_stdout() != ListStyle::Program && jobs.iter().any(|job| owner_of(job).is_some())
+}
+
+pub(super) fn table_of(jobs: &[JobView], with_owner: bool) -> Table {
+    let (mut table, reader) = (Table::new(&columns(with_owner)), ListStyle::for_stdout());
+    jobs.iter().for_each(|job| table.row(row(job, reader, with_owner)));
+    table
 }
 
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut table = table();
-    let reader = ListStyle::for_stdout();
-    let mut is_first = true;
+    let mut header_has_owner = None;
     let next = pages(args, args.limit, session, |jobs| {
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
         } else {
-            jobs.iter().for_each(|job| table.row(row(job, reader)));
-            table.write(out, is_first)?;
+            let with_owner = header_has_owner == Some(true) || shows_owners(jobs);
+            let needs_header = header_has_owner.replace(with_owner) != Some(with_owner);
+            table_of(jobs, with_owner).write(out, needs_header)?;
         }
-        is_first = false;
         out.flush()
     })?;
     if let Some(next) = next {
@@ -223,6 +241,7 @@ pub fn pages(
     let batch =
         args.batch.as_ref().map(|id| job_ids::resolve_one(id, Purpose::Read(args.reads), session));
     let batch = batch.transpose()?;
+    let owner = args.owner.resolve(session)?;
     let mut seen = Seen::default();
     let next = loop {
         let filter = Filter {
@@ -243,7 +262,7 @@ pub fn pages(
             newest: args.newest,
             previews: true,
         };
-        let page = args.reads.page(filter, session)?;
+        let page = owner_filter::page(owner.as_ref(), filter, args.reads, session)?;
         seen.note(page.index);
         if is_first || !page.jobs.is_empty() {
             each(&page.jobs)?;
@@ -268,9 +287,8 @@ fn parse_search_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-#[must_use]
-pub(super) fn row(job: &JobView, reader: ListStyle) -> Vec<String> {
-    vec![
+fn row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
+    let mut cells = vec![
         job.id.to_string(),
         job.queue.to_string(),
         job.status.as_str().into(),
@@ -279,8 +297,10 @@ pub(super) fn row(job: &JobView, reader: ListStyle) -> Vec<String> {
         or_nothing(job.exit_code),
         or_nothing(job.progress.as_ref().map(|it| format!("{} %", it.percent))),
         reader.format_time(job.created_ms),
-        reader.format_job(job),
-    ]
+    ];
+    cells.extend(with_owner.then(|| or_nothing(owner_of(job))));
+    cells.push(reader.format_job(job));
+    cells
 }
 
 /// Runs `wait`, printing finished jobs in the order given.
@@ -417,7 +437,10 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 }
 
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
+    cancel_ids(job_ids::resolve_all(&args.ids, Purpose::Change, session)?, session, out)
+}
+
+fn cancel_ids(ids: Vec<JobId>, session: &Session, out: &mut Out) -> Outcome {
     let results = session.cancel(&ids);
     let results = results
         .inspect_err(|failure| report_failure_per_job(&ids, "cancelled", failure, session))?;
@@ -468,11 +491,12 @@ pub(super) fn report_failure_per_job(
 
 /// Prints the job as of `when`: one line per field, then its output.
 fn print_job_details(
-    job: &JobView,
+    record: &JobRecord,
     options: Vec<(&'static str, String)>,
     when: &str,
     out: &mut Out,
 ) -> Result<(), Failure> {
+    let job = &record.job;
     let (error, note) = timeline::error_and_note(job);
     let fields = [
         ("id", job.id.to_string()),
@@ -494,7 +518,7 @@ fn print_job_details(
     show::print_fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {
         out.line("what happened:")?;
-        for (at, what) in show::in_words(job, when) {
+        for (at, what) in show::history(record, when) {
             out.line(&format!("  {at:<24}  {}", plain(&what)))?;
         }
     }

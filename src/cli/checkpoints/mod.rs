@@ -1,5 +1,7 @@
 //! The `step` and `cursor` subcommands, with which a script resumes where it stopped.
 
+pub(super) mod waits;
+
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;

@@ -1,5 +1,7 @@
 //! The `show` subcommand, and job descriptions that other subcommands share.
 
+mod checkpoints;
+
 pub use crate::compat::cli_show::*;
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
@@ -8,7 +10,6 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::arrays;
-use crate::cli::support::checkpoints;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
@@ -18,12 +19,13 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::Position;
 use crate::cli::workers::in_a_row;
-use crate::format::display::{command_line, moment, plain};
+use crate::format::display::{command_line, moment, or_nothing, plain};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
 use crate::format::resources::format_usage;
-use crate::format::timeline::asked_until;
+use crate::format::shapes::signals::describe_wait;
+use crate::format::timeline::{asked_until, view_for_timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::duration::format_ms;
@@ -46,8 +48,8 @@ const PAYLOAD_CHARS_MAX: usize = 200;
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Shows the last attempt and up to 8 earlier ones, and any saved steps. For the \
-        job's output, use: raftq get ID\n\n\
+    after_help = "Shows the last attempt and up to 8 earlier ones, and any steps and signals. \
+        For the job's output, use: raftq get ID\n\n\
         With --json, the output is the same as for `raftq get`. Its \"timeline\" lists these \
         events in order:\n  submitted (at_ms), held (until_ms), waits (until_ms), ended (at_ms \
         status),\n  attempt (attempt worker fence started_ms ended_ms exit_code error note).\n\
@@ -55,7 +57,9 @@ const PAYLOAD_CHARS_MAX: usize = 200;
         has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms) and any \
         \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\". \
         \"earlier_usage\" has the same for earlier attempts. \"checkpoints\" lists any saved steps \
-        and cursors (name kind attempt fence saved_ms duration_ms version value_bytes)."
+        and cursors (name kind attempt fence saved_ms duration_ms version value_bytes). \
+        \"signals\" lists any waits and signals (name state sleep sender sent_ms until_ms), and \
+        \"waiting_for\" is the one that the job waits for."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -93,13 +97,14 @@ pub(crate) fn show_record(
     ];
     print_fields(fields.into_iter().chain(record_fields(record, session)), out)?;
     out.line("")?;
-    for (at, what) in in_words(job, when) {
+    for (at, what) in history(record, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
     for (attempt, notice) in emptied_output_file_notices(record, session) {
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
     checkpoints::show(&record.checkpoints, out)?;
+    checkpoints::show_signals(&record.signals, out)?;
     out.flush()?;
     // The summary lists the elements as they are now.
     if when == "now" {
@@ -242,6 +247,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         false => Shown::Codes(&setup.final_codes).to_string(),
     };
     let mut words = vec![
+        ("owner", or_nothing(options.owner())),
         (
             "priority",
             if priority == PRIORITY_DEFAULT { String::new() } else { priority.to_string() },
@@ -279,6 +285,12 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
 pub(super) fn record_fields(record: &JobRecord, session: &Session) -> Vec<(&'static str, String)> {
     let mut fields = options_and_lease(&record.job, record.lease, session);
     fields.extend(usage_fields(&record.job, record.usage.as_ref(), session));
+    fields.extend(
+        record
+            .wait
+            .as_ref()
+            .map(|it| (if it.sleep { "sleeps in" } else { "waits for" }, it.name.clone())),
+    );
     if record.stale_inputs {
         let work = match record.job.status == Status::Completed {
             true => "its result may be out of date",
@@ -390,6 +402,15 @@ pub fn members_in_words(members: &Members) -> String {
 fn waits_for_jobs(job: &JobView) -> bool {
     let holds = |members: &Members| !members.released;
     job.waits_for > 0 || job.status == Status::Pending && job.members.as_ref().is_some_and(holds)
+}
+
+/// Like [`in_words`], but ends with the job's open wait, if it has one.
+pub(super) fn history(record: &JobRecord, when: &str) -> Vec<(String, String)> {
+    let mut lines = in_words(&view_for_timeline(record), when);
+    if let Some((wait, (_, last))) = record.wait.as_ref().zip(lines.last_mut()) {
+        *last = describe_wait(wait);
+    }
+    lines
 }
 
 /// Returns the job's timeline as (time, event) pairs. For an ongoing event, the time is the word

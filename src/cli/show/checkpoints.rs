@@ -1,13 +1,15 @@
-//! Prints a job's checkpoints.
+//! Prints a job's checkpoints and signals.
 
 use crate::cli::support::exit::Failure;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{moment, plain};
 use crate::format::shapes::checkpoints::{format_step_duration, format_value};
+use crate::format::shapes::signals::format_signal_value;
 use crate::jobs::checkpoints::Checkpoint;
+use crate::jobs::signals::{Signal, SignalState};
 
 /// Prints a table after an empty line, unless there are no checkpoints.
-pub(in crate::cli) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Failure> {
+pub(super) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Failure> {
     if checkpoints.is_empty() {
         return Ok(());
     }
@@ -37,4 +39,27 @@ pub(in crate::cli) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<
         )),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Prints a table after an empty line, unless there are no waits or signals.
+pub(super) fn show_signals(signals: &[Signal], out: &mut Out) -> Result<(), Failure> {
+    if signals.is_empty() {
+        return Ok(());
+    }
+    let headings = ["KIND", "NAME", "STATE", "UNTIL", "SENT", "SENDER", "VALUE"];
+    let mut table = Table::new(&headings.map(Column::Left));
+    for signal in signals {
+        let has_slept = signal.sleep && signal.state == SignalState::TimedOut;
+        table.row(vec![
+            if signal.sleep { "sleep" } else { "signal" }.into(),
+            signal.name.clone(),
+            if has_slept { "over" } else { signal.state.as_str() }.into(),
+            signal.until_ms.map(moment).unwrap_or_default(),
+            signal.sent_ms.map(moment).unwrap_or_default(),
+            signal.sender.clone().unwrap_or_default(),
+            format_signal_value(signal),
+        ]);
+    }
+    out.line("")?;
+    table.write(out, true)
 }

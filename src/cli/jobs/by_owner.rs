@@ -1,0 +1,79 @@
+//! Selects the jobs of `cancel` by their owner.
+
+use clap::Args;
+
+use crate::cli::jobs::{self, ASKED_AT_ONCE_MAX, CancelArgs, print_status_changes};
+use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
+use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::output::Out;
+use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
+use crate::cli::support::session::{Session, convert_item_result};
+use crate::format::display::format_job_count;
+use crate::jobs::job::Status;
+use crate::phrases::WRONG_STATUS;
+use crate::types::{GroupName, JobId};
+use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
+
+/// Options of `cancel`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("ids", |ids| ids.required(false).required_unless_present_any(["mine", "owner"])))]
+pub(in crate::cli) struct CancelOptions {
+    #[command(flatten)]
+    args: CancelArgs,
+
+    #[command(flatten)]
+    owner: OwnerFilter,
+}
+
+pub(in crate::cli) fn cancel(options: &CancelOptions, session: &Session, out: &mut Out) -> Outcome {
+    let Some(owner) = options.owner.resolve(session)? else {
+        return jobs::cancel(&options.args, session, out);
+    };
+    if options.args.ids.is_empty() {
+        return cancel_all(&owner, session, out);
+    }
+    let (named, mut ids) =
+        (job_ids::resolve_all(&options.args.ids, Purpose::Change, session)?, Vec::new());
+    for part in named.chunks(ASKED_AT_ONCE_MAX) {
+        for (id, job) in part.iter().zip(session.get_all(part)?) {
+            // A job may be too large for a response that has several.
+            let job = job.or_else(|_| session.get(*id))?;
+            ids.extend((owner_of(&job) == Some(&owner)).then_some(*id));
+        }
+    }
+    if ids.len() < named.len() {
+        let count = format_job_count((named.len() - ids.len()) as u64);
+        narrate(&format!("raftq: skipped {count} that {owner} does not own"));
+    }
+    jobs::cancel_ids(ids, session, out)
+}
+
+fn cancel_all(owner: &GroupName, session: &Session, out: &mut Out) -> Outcome {
+    let ids = unfinished_jobs(owner, session)?;
+    if ids.is_empty() {
+        narrate(&format!("raftq: {owner} owns no pending or running job"));
+    }
+    let results = session.told(session.client().cancel(&ids), Effect::Writes)?;
+    let has_finished = |it: &Refusal| it.code == Code::NotFound || WRONG_STATUS.is_in(&it.message);
+    let results = ids
+        .into_iter()
+        .zip(results)
+        .filter(|(_, result)| !result.as_ref().is_err_and(has_finished))
+        .map(|(id, result)| (id, convert_item_result(result.map(Status::as_str), Effect::Writes)));
+    print_status_changes(results, "not cancelled", session, out)
+}
+
+/// Reads one list for all statuses, because a job could move between two lists.
+fn unfinished_jobs(owner: &GroupName, session: &Session) -> Result<Vec<JobId>, Failure> {
+    let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
+    let (mut ids, mut after) = (Vec::new(), None);
+    loop {
+        let filter = Filter { after, limit, ..Filter::default() };
+        let (jobs, more) = owner_filter::list(Some(owner), filter, session)?;
+        ids.extend(jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
+        if !more {
+            return Ok(ids);
+        }
+        after = jobs.last().map(|job| job.id);
+    }
+}

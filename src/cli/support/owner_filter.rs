@@ -1,0 +1,92 @@
+//! The flags `--mine` and `--owner`, and lists of one owner's jobs.
+
+use clap::Args;
+
+use crate::cli::support::exit::{Effect, Failure, narrate};
+use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::session::Session;
+use crate::client::reads::Page;
+use crate::format::display::{format_skipped_jobs, quote};
+use crate::jobs::job::JobView;
+use crate::types::GroupName;
+use crate::wire::message::{Filter, Request};
+
+/// Selects jobs by their owner.
+#[derive(Clone, Debug, Default, Args)]
+pub struct OwnerFilter {
+    /// Only the commands that you own (see auth owners).
+    #[arg(long, conflicts_with = "owner")]
+    mine: bool,
+
+    /// Only the commands that this person owns.
+    #[arg(long, value_name = "NAME")]
+    owner: Option<GroupName>,
+}
+
+impl OwnerFilter {
+    /// Returns the selected owner, if any.
+    pub(in crate::cli) fn resolve(&self, session: &Session) -> Result<Option<GroupName>, Failure> {
+        if !self.mine {
+            return Ok(self.owner.clone());
+        }
+        let settings = session.owner_settings()?;
+        if !settings.enabled {
+            narrate("raftq: new commands have no owner until an admin runs: raftq auth owners on");
+        }
+        GroupName::new(&settings.caller).map(Some).map_err(|_no_name| {
+            Failure::usage("--mine needs credentials that have a name: use a token, or --owner")
+        })
+    }
+
+    /// Returns the equivalent flag, preceded by a space.
+    pub(in crate::cli) fn flags(&self) -> String {
+        match &self.owner {
+            Some(owner) => format!(" --owner={}", quote(owner.as_str())),
+            None if self.mine => " --mine".into(),
+            None => String::new(),
+        }
+    }
+}
+
+pub(in crate::cli) fn owner_of(job: &JobView) -> Option<&GroupName> {
+    job.options.as_ref()?.owner()
+}
+
+/// Like [`ReadArgs::page`], optionally for one owner.
+pub(in crate::cli) fn page(
+    owner: Option<&GroupName>,
+    filter: Filter,
+    reads: ReadArgs,
+    session: &Session,
+) -> Result<Page, Failure> {
+    let Some(owner) = owner else { return reads.page(filter, session) };
+    let request = Request::ListOwnedJobs { owner: owner.clone(), filter: Box::new(filter) };
+    let (reply, index) = session.read(request, reads.consistency())?;
+    let page = session.told(Page::of(reply), Effect::Reads)?;
+    if page.jobs.iter().any(|job| owner_of(job) != Some(owner)) {
+        return Err(Failure::other("a node cannot select jobs by owner: upgrade all nodes"));
+    }
+    Ok(Page { index, ..page })
+}
+
+/// Like [`Session::list`], optionally for one owner.
+pub(in crate::cli) fn list(
+    owner: Option<&GroupName>,
+    mut filter: Filter,
+    session: &Session,
+) -> Result<(Vec<JobView>, bool), Failure> {
+    loop {
+        let page = page(owner, filter.clone(), ReadArgs::default(), session)?;
+        if !page.jobs.is_empty() || page.next.is_none() {
+            return Ok((page.jobs, page.next.is_some()));
+        }
+        filter.after = page.next;
+    }
+}
+
+/// Says that a bulk change has left out other people's jobs, if it has.
+pub(in crate::cli) fn report_skipped(jobs: u64) {
+    if let Some(text) = format_skipped_jobs(jobs) {
+        narrate(&format!("raftq: {text}"));
+    }
+}

@@ -1,0 +1,142 @@
+//! `sleep`, `wait-for` and `send`, and how other subcommands show a wait, against a real node.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::support::gate;
+use crate::support::harness::{Cluster, path_with_raftq, until};
+use crate::support::shell::shell;
+
+const ID: &str = "0123456789abcdef0123456789abcdef";
+
+fn submit(cluster: &Cluster, options: &[&str], script: &str) -> String {
+    let path = format!("PATH={}", path_with_raftq());
+    let common = ["--env", &path, "--chdir", cluster.dir().to_str().unwrap()];
+    gate::submit(cluster, &[&common[..], options].concat(), script)
+}
+
+fn await_wait(cluster: &Cluster, id: &str, name: &str) -> Value {
+    until("the job waits", || {
+        let job: Value =
+            serde_json::from_slice(&cluster.raftq(&["get", id, "--json"]).stdout).ok()?;
+        (job["waiting_for"]["name"] == name).then_some(job)
+    })
+}
+
+#[test]
+fn waiting_job_is_described_and_is_no_failure() {
+    let cluster = Cluster::start("wait shown", 1, &[]);
+    let id = submit(&cluster, &[], "raftq sleep rest 45d; raftq wait-for approval --within 3d");
+    let job = await_wait(&cluster, &id, "rest");
+    assert!(job["waiting_for"]["sleep"] == true && job["error"].is_null(), "{job}");
+    assert!(cluster.ok(&["show", &id]).contains("sleeps in \"rest\" until 2"));
+    cluster.ok(&["send", &id, "rest"]);
+    await_wait(&cluster, &id, "approval");
+    assert!(cluster.ok(&["get", &id]).contains("waits for  approval\n"));
+    assert!(cluster.ok(&["top", "--count", "1"]).contains("no failures"));
+    assert!(cluster.json(&["workflow", "show", &id])["first_failure"].is_null());
+    let events = cluster.ok(&["watch", "--from", "oldest", "--job", &id, "--limit", "3"]);
+    assert!(events.contains("until=") && !events.contains("error"), "{events}");
+
+    let token = cluster.ok(&["token", "add", "carol", "--commands"]);
+    let send =
+        format!("RAFTQ_TOKEN={} raftq send {id} approval '$(false) \"a\"' --json", token.trim());
+    let send = || serde_json::from_str::<Value>(&shell(&cluster, &send).1).unwrap();
+    assert_eq!(send()["duplicate"], false);
+    assert_eq!(cluster.json(&["wait", &id])["stdout"], "$(false) \"a\"\n");
+    assert_eq!(send(), json!({"status": "completed", "duplicate": true}));
+    let shown = cluster.ok(&["show", &id]);
+    assert!(shown.lines().any(|it| it.contains("approval") && it.contains("carol")), "{shown}");
+}
+
+#[test]
+fn earlier_failure_is_not_the_cause_of_a_wait() {
+    let cluster = Cluster::start("wait cause", 1, &[]);
+    let script = "[ $RAFTQ_ATTEMPT != 1 ] && raftq sleep rest 1d";
+    let id = submit(&cluster, &["--retries", "1", "--backoff", "0s"], script);
+    for job in [await_wait(&cluster, &id, "rest"), cluster.json(&["list"])] {
+        assert!(job["error"].is_null() && job.get("cause").is_none(), "{job}");
+    }
+    cluster.ok(&["cancel", &id]);
+    assert!(!cluster.ok(&["show", &id]).contains("attempt 3"));
+}
+
+#[test]
+fn time_limit_prints_the_default_or_exits_with_124() {
+    let cluster = Cluster::start("wait timeout", 1, &[]);
+    let script =
+        "raftq wait-for a --within 1ms --default no; raftq wait-for b --within 0s; echo $?";
+    let id = submit(&cluster, &[], script);
+    assert_eq!(cluster.json(&["wait", &id])["stdout"], "no\n124\n");
+    assert_eq!(cluster.raftq(&["send", &id, "a", "yes"]).status.code(), Some(1));
+}
+
+#[test]
+fn send_reports_each_rejection() {
+    let cluster = Cluster::start("send rejected", 1, &["--slots", "0"]);
+    let (id, largest) = (submit(&cluster, &[], "true"), "x".repeat(16 << 10));
+    let code = |id: &str, name: &str, value: &str| {
+        cluster.raftq(&["send", id, name, value]).status.code().unwrap()
+    };
+    assert_eq!(code(&id, "a", &format!("{largest}x")), 2);
+    assert_eq!(code(&id, "a", &largest), 0);
+    assert_eq!([code(&id, "a", "-1"), code(&id, "", "x"), code(ID, "a", "x")], [1, 2, 3]);
+}
+
+#[test]
+fn impossible_wait_stops_the_script_and_fails_the_job() {
+    let cluster = Cluster::start("wait impossible", 1, &[]);
+    for (option, wait, reason) in [
+        ("--at-most-once", "raftq sleep a 1d", "once"),
+        ("--at-most-once", "x=$(timeout 60 raftq sleep a 1d; touch skipped)", "once"),
+        ("--at-most-once", "raftq wait-for a --within 1d | (cat; touch skipped)", "once"),
+        ("--retries=3", "raftq sleep a 0s; raftq sleep a 1d", "stopping the script"),
+        ("--retries=3", "raftq step s -- sh -c 'raftq sleep a 1d; touch skipped'", "inside a step"),
+        ("--retries=0", "raftq --timeout 1m wait-for a", "--within"),
+        ("--retries=0", "raftq sleep a \"$UNSET\"", "DUR"),
+    ] {
+        let id = submit(&cluster, &[option], &format!("trap 'exit 0' TERM; {wait}; touch skipped"));
+        assert_eq!(cluster.raftq(&["wait", &id]).status.code(), Some(8), "{wait}");
+        let job = cluster.json(&["get", &id]);
+        assert!(job["attempt"] == 1 && job["output"].as_str().unwrap().contains(reason), "{job}");
+        assert!(!fs::exists(cluster.dir().join("skipped")).unwrap(), "{wait}");
+    }
+}
+
+#[test]
+fn failed_wait_spares_a_shell_outside_a_job() {
+    let cluster = Cluster::start("wait outside", 1, &["--slots", "0"]);
+    let script = format!(
+        "raftq sleep a 1s; echo $?; export RAFTQ_JOB_ID={ID} RAFTQ_FENCE=1; raftq sleep a; echo $?"
+    );
+    assert_eq!(shell(&cluster, &script).1, "2\n2\n");
+}
+
+#[test]
+fn run_announces_a_wait_and_reports_repeated_stdout() {
+    let cluster = Cluster::start("wait run", 1, &[]);
+    let other = ID.replace('0', "1");
+    for (id, before, expected) in
+        [(ID, "true", (0, "yes\n")), (&*other, "echo a", (125, "a\na\nyes\n"))]
+    {
+        let (code, stdout, _) = shell(
+            &cluster,
+            &format!(
+                "raftq run --id {id} -- sh -c '{before}; raftq wait-for go --within 1d' 2>{id} &
+             until grep -qs 'waits for signal \"go\"' {id}; do sleep 0.02; done
+             raftq send {id} go yes >&2; wait $!"
+            ),
+        );
+        assert_eq!((code, &*stdout), expected, "{:?}", fs::read_to_string(cluster.dir().join(id)));
+    }
+}
+
+#[test]
+fn run_prints_the_output_before_each_short_wait() {
+    let cluster = Cluster::start("wait run short", 1, &[]);
+    let script =
+        "for n in a b c; do raftq step $n --stream -- echo did-$n >&2; raftq sleep $n 1ms; done";
+    let (code, _, stderr) = shell(&cluster, &format!("raftq run -- sh -c '{script}'"));
+    assert!(code == 0 && stderr.matches("did-").count() == 3, "{code}: {stderr}");
+}
