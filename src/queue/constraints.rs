@@ -64,6 +64,8 @@ pub(crate) struct LineFlags {
     /// The job is sized, and shares its line with jobs of other sizes. Jobs that have been waiting
     /// since before [`Level::PLACEMENT`] stay in their lines, so raising the level moves no job.
     pub(crate) is_shared: bool,
+    /// The pending job is in no line until its array's limit has a place for it. From level 11 on.
+    pub(crate) awaits_array_place: bool,
 }
 
 impl LineFlags {
@@ -78,20 +80,32 @@ enum StoredLineFlags {
     /// The only form at level 8.
     Suspect(bool),
     Both(bool, bool),
+    WithArrayPlace(bool, bool, bool),
 }
 
 impl From<StoredLineFlags> for LineFlags {
     fn from(stored: StoredLineFlags) -> Self {
         match stored {
-            StoredLineFlags::Suspect(is_suspect) => Self { is_suspect, is_shared: false },
-            StoredLineFlags::Both(is_suspect, is_shared) => Self { is_suspect, is_shared },
+            StoredLineFlags::Suspect(is_suspect) => Self { is_suspect, ..Self::default() },
+            StoredLineFlags::Both(is_suspect, is_shared) => {
+                Self { is_suspect, is_shared, ..Self::default() }
+            }
+            StoredLineFlags::WithArrayPlace(is_suspect, is_shared, awaits_array_place) => {
+                Self { is_suspect, is_shared, awaits_array_place }
+            }
         }
     }
 }
 
 impl From<LineFlags> for StoredLineFlags {
-    fn from(LineFlags { is_suspect, is_shared }: LineFlags) -> Self {
-        if is_shared { Self::Both(is_suspect, is_shared) } else { Self::Suspect(is_suspect) }
+    fn from(LineFlags { is_suspect, is_shared, awaits_array_place }: LineFlags) -> Self {
+        if awaits_array_place {
+            Self::WithArrayPlace(is_suspect, is_shared, true)
+        } else if is_shared {
+            Self::Both(is_suspect, is_shared)
+        } else {
+            Self::Suspect(is_suspect)
+        }
     }
 }
 
@@ -112,7 +126,7 @@ impl Constraints {
             timed_retries,
             next_step,
             awaits_job,
-            line: LineFlags { is_suspect, is_shared },
+            line: LineFlags { is_suspect, is_shared, awaits_array_place },
             had_unclear_death,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
@@ -141,6 +155,9 @@ impl Constraints {
         if is_shared {
             fold.u8(b'l');
         }
+        if awaits_array_place {
+            fold.u8(b'A');
+        }
     }
 }
 
@@ -157,6 +174,12 @@ impl Job {
             let kept = (after != Constraints::default()).then(|| Box::new(after));
             self.with_extra(|extra| extra.constraints = kept);
         }
+    }
+
+    /// See [`LineFlags::awaits_array_place`].
+    pub(crate) fn awaits_array_place(&self) -> bool {
+        let constraints = self.extra.as_ref().and_then(|extra| extra.constraints.as_ref());
+        constraints.is_some_and(|it| it.line.awaits_array_place)
     }
 
     /// Sets [`LineFlags::is_shared`] on a pending job that is new or has changed.
@@ -186,7 +209,7 @@ impl Job {
         self.modify_constraints(|it| {
             if status != Status::Pending {
                 (it.blocked_until_ms, it.awaits_retries, it.retried_at) = (None, false, None);
-                it.awaits_key = false;
+                (it.awaits_key, it.line.awaits_array_place) = (false, false);
             }
             if status != Status::Running {
                 (it.deadline_ms, it.extension_ms) = (None, 0);

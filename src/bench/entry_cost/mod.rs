@@ -13,4 +13,5 @@
 
 mod node;
 mod rows;
+mod sharing;
 mod tests;

@@ -21,12 +21,13 @@ use super::node::{
     Cost, Fixture, Node, id, ids, job, options_depending_on, payload_job, registration, tags,
     worker,
 };
+use super::sharing;
 
 /// A test case: (command, description of its worst entry, measuring function, step limit). The
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 42] = [
+pub(crate) const ROWS: [Row; 49] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -134,6 +135,13 @@ pub(crate) const ROWS: [Row; 42] = [
     ("RunNow", "delayed jobs of different groups", run_now_cost, 31_000),
     ("UpdateJobs", "ready jobs of different groups", update_cost, 1_800),
     ("WriteCheckpoints", "one step of a job in a flooded group", save_step_cost, 50),
+    ("WaitForSignal", "one element of a limited array", sharing::wait_cost, 77),
+    ("SendSignal", "wake one element of a limited array", sharing::signal_cost, 50),
+    ("SetOwners", "turn on", sharing::set_owners_cost, 50),
+    ("ChangeGroupException", "block and unblock a flooded group", sharing::exception_cost, 50),
+    ("UpdateJobs", "remove and add the limit of an array", sharing::array_limit_cost, 9_300),
+    ("AssignJob", "fill a large worker; 3 owners", sharing::assign_cost::<3>, 9_000),
+    ("AssignJob", "fill a large worker; 500 owners", sharing::assign_cost::<500>, 20_000),
 ];
 
 /// Number of dependents of the batch whose callback is job 1. Job 3 depends on job 2, which is

@@ -99,4 +99,7 @@ pub(crate) struct ReasonKeys {
     /// How long the running attempt may continue without contact with a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lease_ms: Option<u64>,
+    /// The name of the signal or the sleep that the job waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
 }

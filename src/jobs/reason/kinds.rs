@@ -163,6 +163,11 @@ reasons! {
         }
         /// A retried callback waits until the failed jobs of its batch are retried too.
         BatchFailed = "batch_failed", blocks: true { failed: u64, submitted: u64 }
+        /// The job waits for the signal `name`.
+        Waiting = "waiting", blocks: true { name: String, until_ms: Millis }
+        Sleeping = "sleeping", blocks: true { name: String, until_ms: Millis }
+        /// Other elements have all the places that the limit of the array `job` allows.
+        ArrayAtLimit = "array_at_limit", blocks: true { job: JobId, running: u64, limit: u32 }
         /// The job is an array.
         Array = "array", blocks: false { submitted: u64, running: u64, failed: u64 }
         /// An array's first element with this status. The reasons of a pending element follow.
@@ -199,6 +204,8 @@ reasons! {
         BulkOperation = "bulk_operation", blocks: true {}
         /// Running jobs hold the slots that the job needs while they wait for other jobs.
         HoldersWaiting = "holders_waiting", blocks: false { running: u64, jobs: Vec<JobId> }
+        /// Owners with fewer running jobs come first.
+        FairShare = "fair_share", blocks: false { group: GroupName, running: u64, groups: u64 }
         /// Other groups and queues come first.
         Turn = "turn", blocks: false { groups: u64, queues: u64, is_more: bool }
         /// The running attempt has a long lease.

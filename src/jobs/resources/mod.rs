@@ -18,7 +18,8 @@ pub(crate) use selection::Selection;
 pub use usage::{AttemptUsage, JobUsage, Usage};
 
 use crate::collections::CollectExt;
-use crate::types::{QueueName, WorkerId};
+use crate::msgpack::unpack::list;
+use crate::types::{GroupName, JobId, QueueName, WorkerId};
 
 /// Maximum resources that a worker declares, or that a job needs.
 pub(crate) const NAMES_MAX: usize = 8;
@@ -245,6 +246,26 @@ pub struct WorkerResources {
     /// Whether the worker runs only jobs that ask for one of its tags or resources.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dedicated: bool,
+    /// The attempts that hold devices, by resource and device.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub holders: Vec<DeviceHolder>,
+}
+
+/// A device, and a job whose running or stopping attempt holds it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DeviceHolder {
+    /// The resource's name, such as `gpu`.
+    pub resource: String,
+    /// The device's name.
+    pub device: String,
+    /// The job's id.
+    pub job: JobId,
+    /// The job's queue.
+    pub queue: QueueName,
+    /// The job's owner, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<GroupName>,
 }
 
 impl WorkerResources {

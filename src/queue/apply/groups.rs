@@ -1,7 +1,7 @@
 //! Applies changes to the rules for groups, holds on groups, and the timers of groups.
 
 use crate::jobs::command::QueueOutcome;
-use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange, GroupRules};
 use crate::queue::apply::timers::FIRED_PER_ENTRY_MAX;
 use crate::queue::index::groups::Group;
 use crate::queue::job::Job;
@@ -29,6 +29,30 @@ impl Machine {
             self.indexes.set_sweep_cursor(name, None);
         }
         self.record_queue_change(name, None)
+    }
+
+    /// Gives one group its own limit or rate, or ends that exception.
+    pub(in crate::queue) fn change_group_exception(
+        &mut self,
+        queue: &QueueName,
+        group: &GroupName,
+        change: ExceptionChange,
+    ) -> QueueOutcome {
+        if let Err(error) = self.indexes.change_exception(queue, group, change) {
+            return QueueOutcome::Invalid(error);
+        }
+        self.indexes.change_group(queue, group, self.now, |_| {});
+        self.record_queue_change(queue, None)
+    }
+
+    /// Returns the rules of one group, including its exception.
+    pub(crate) fn rules_of_group(&self, queue: &QueueName, group: &GroupName) -> GroupRules {
+        self.indexes.rules_of_group(queue, group)
+    }
+
+    /// Returns the rules of a job's group. A job without a group has none.
+    pub(in crate::queue) fn group_rules_for(&self, job: &Job) -> GroupRules {
+        job.group().map(|group| self.rules_of_group(&job.queue, group)).unwrap_or_default()
     }
 
     pub(in crate::queue) fn sweep_groups(&mut self) {
@@ -76,7 +100,7 @@ impl Machine {
 
     /// Returns whether a ready job's group lets the job start now.
     pub(in crate::queue) fn group_admits(&self, job: &Job) -> bool {
-        let rules = || self.indexes.group_rules(&job.queue);
+        let rules = || self.group_rules_for(job);
         self.group_of(job).is_none_or(|group| group.admits(job, rules(), self.now))
     }
 

@@ -254,7 +254,7 @@ impl Machine {
             batch: options.batch,
             withdrawn_ms: self.now,
             deadline_ms: Millis(self.now.0.saturating_add(grace_ms(options) + lease_ms)),
-            group: options.group.clone(),
+            group: job.group().cloned(),
         });
     }
 
@@ -276,6 +276,9 @@ impl Machine {
 
     fn update_stopping_counts(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
         self.indexes.update_queue_stopping_count(&attempt.queue, change);
+        if let Some(batch) = attempt.batch {
+            self.indexes.update_array_stopping_count(batch, attempt.job, change);
+        }
         self.change_group(&attempt.queue, attempt.group.as_ref(), |it| {
             it.update_stopping_count(change)
         });

@@ -263,6 +263,7 @@ impl Record {
                     Rejection::Taken(other) => fold.u8(2).id(&other.0),
                     Rejection::Cycle(other) => fold.u8(3).id(&other.0),
                     Rejection::Denied(id) => fold.u8(4).id(&id.0),
+                    Rejection::OtherOwner(id) => fold.u8(5).id(&id.0),
                 }
             }
             Self::Queue(name) => fold.u8(3).bytes(name.as_str().as_bytes()),

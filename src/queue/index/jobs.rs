@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::jobs::groups::GroupRules;
+use crate::jobs::groups::{ExceptionChange, GroupRules};
 use crate::jobs::job::Status;
 use crate::queue::digest::Sum;
+use crate::queue::index::array_places::ArrayPlaces;
+use crate::queue::index::group_exceptions::GroupExceptions;
 use crate::queue::index::group_lines::{GroupLine, SaltedLane};
 use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
+use crate::queue::index::owned_jobs::OwnedJobs;
 use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, Reach, ReadyLines, Turn};
 use crate::queue::index::resources::Sizes;
 use crate::queue::index::results::Results;
@@ -66,6 +69,9 @@ pub struct Ended {
 pub struct Indexes {
     ready: ReadyLines,
     groups: Groups,
+    exceptions: GroupExceptions,
+    arrays: ArrayPlaces,
+    owned: OwnedJobs,
     /// See [`GroupLine::new`].
     latest_lane: Memo<Option<Arc<SaltedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
@@ -104,6 +110,26 @@ impl Indexes {
         &self.tasks
     }
 
+    pub(in crate::queue) fn arrays(&self) -> &ArrayPlaces {
+        &self.arrays
+    }
+
+    pub(in crate::queue) fn owned(&self) -> &OwnedJobs {
+        &self.owned
+    }
+
+    pub(in crate::queue) fn exceptions(&self) -> &GroupExceptions {
+        &self.exceptions
+    }
+
+    #[inline]
+    fn count_element_or_owned_job(&mut self, job: &Job, is_added: bool) {
+        if job.asked().is_some_and(|options| options.setup.is_some() || options.batch.is_some()) {
+            self.arrays.count(job, is_added);
+            self.owned.count(job, is_added);
+        }
+    }
+
     /// Adds a job to the indexes.
     pub fn enter(&mut self, job: &Job) {
         let (weight, stored_bytes) = (job.weight(), job.stored_bytes());
@@ -119,6 +145,7 @@ impl Indexes {
             self.suspects.add(job);
             self.sizes.count(job, true);
             self.tasks.add(job);
+            self.count_element_or_owned_job(job, true);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -251,6 +278,7 @@ impl Indexes {
             self.suspects.remove(job);
             self.sizes.count(job, false);
             self.tasks.remove(job);
+            self.count_element_or_owned_job(job, false);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
@@ -326,7 +354,7 @@ impl Indexes {
         if before == after {
             return;
         }
-        let (rules, ready) = (self.group_rules(&job.queue), &self.ready);
+        let (rules, ready) = (self.rules_of_group(&job.queue, name), &self.ready);
         let Memo(latest_lane) = &mut self.latest_lane;
         let new_line = |lane: &Lane| GroupLine::new(lane, ready.newcomer_turn(lane), latest_lane);
         let offers = self.groups.change(&job.queue, name, |group| {
@@ -352,7 +380,7 @@ impl Indexes {
         now: Millis,
         change: impl FnOnce(&mut Group),
     ) {
-        let rules = self.group_rules(queue);
+        let rules = self.rules_of_group(queue, name);
         let offers = self.groups.change(queue, name, |group| {
             group.apply_rules(rules, now);
             change(group);
@@ -382,6 +410,26 @@ impl Indexes {
         }
     }
 
+    /// Returns the rules of one group, including its exception.
+    pub(in crate::queue) fn rules_of_group(
+        &self,
+        queue: &QueueName,
+        group: &GroupName,
+    ) -> GroupRules {
+        self.exceptions.rules_for(queue, group, self.group_rules(queue))
+    }
+
+    /// Changes an exception, but not yet its group. Returns an error message if that is impossible.
+    pub(in crate::queue) fn change_exception(
+        &mut self,
+        queue: &QueueName,
+        group: &GroupName,
+        change: ExceptionChange,
+    ) -> Result<(), String> {
+        self.exceptions.change(queue, group, change)
+    }
+
+    /// Returns a queue's rules for the groups that have no exception.
     pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
         self.queue_with_rules(queue)
             .and_then(|it| Some(it.rules.as_ref()?.per_group))
@@ -507,6 +555,16 @@ impl Indexes {
         self.refresh_queue_state(name, was_open);
     }
 
+    /// Changes the number of stopping attempts that count toward an array's limit.
+    pub(in crate::queue) fn update_array_stopping_count(
+        &mut self,
+        batch: JobId,
+        job: JobId,
+        change: fn(u64) -> u64,
+    ) {
+        self.arrays.count_stopping(batch, job, change);
+    }
+
     /// Opens, closes or drops a queue that has just been changed.
     fn refresh_queue_state(&mut self, name: &QueueName, was_open: bool) {
         let Some(queue) = self.queues.get(name) else { return };
@@ -595,6 +653,7 @@ impl Indexes {
         self.job_bytes
             + self.queues_with_rules as u64 * RULES_BYTES
             + self.groups.bytes()
+            + self.exceptions.bytes()
             + self.sizes.bytes()
     }
 
@@ -634,5 +693,6 @@ impl Indexes {
             .value()
             .wrapping_add(self.ready.digest_sum())
             .wrapping_add(self.groups.digest_sum())
+            .wrapping_add(self.exceptions.digest_sum())
     }
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::options::RETRIES_MAX;
-use crate::phrases::{PREFETCHED, TIMED_OUT};
+use crate::phrases::{GIVEN_BACK, PREFETCHED, TIMED_OUT};
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
@@ -128,12 +128,15 @@ impl Job {
         self.extra.iter().flat_map(|extra| {
             let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);
             let deaths = extra.past.iter().zip(next).filter(|(past, next)| {
+                // A wait raises the attempt number without a record, also after a release.
+                let is_release = self.has_signals() && GIVEN_BACK.is_in(&past.error);
                 !past.reported
                     && past.worker.is_some()
                     && past.attempt < *next
                     && past.attempt > extra.forgiven
                     && !TIMED_OUT.trimmed().is_in(&past.error)
                     && !PREFETCHED.is_in(&past.error)
+                    && !is_release
             });
             deaths.map(|(past, _)| past)
         })

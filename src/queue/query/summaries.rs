@@ -58,11 +58,13 @@ impl Machine {
             next_start_ms: view.next_start_ms.map(|at| self.calendar.to_wall(at)),
             ..view
         };
+        let exceptions = self.indexes.exceptions().iter().filter(|(name, _)| *name == queue);
         QueueGroups {
             queue: queue.clone(),
             rules: self.indexes.group_rules(queue),
             count: groups.count(queue),
             busiest: busiest.map(|(name, group)| in_wall_time(group.view(name))).collect(),
+            exceptions: exceptions.map(|(_, exception)| exception.clone()).collect(),
         }
     }
 

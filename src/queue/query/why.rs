@@ -10,6 +10,7 @@ use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
+use crate::queue::query::why_groups::format_utc;
 use crate::queue::query::why_slots::Shortage;
 use crate::queue::queues::Queue;
 use crate::types::{JobId, Millis, Tag};
@@ -90,7 +91,7 @@ impl Machine {
         let found = [
             self.has_stale_checkpoints(job).then(|| stale_inputs_reason(job.id)),
             self.deadlock_reason(job),
-            delay_reason(job, self.calendar.held_until(job)),
+            self.wait_reason(job).or_else(|| delay_reason(job, self.calendar.held_until(job))),
             self.prerequisite_reason(job),
             batch_reason(job),
             self.stopping
@@ -100,6 +101,7 @@ impl Machine {
             self.started_job_with_same_key(job).map(key_in_use_reason),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,
+            self.array_limit_reason(job),
             self.group_hold_reason(job),
             self.group_order_reason(job),
             self.group_tag_limit_reason(job),
@@ -114,6 +116,7 @@ impl Machine {
             reservation,
             self.slots_held_by_waiters_reason(job, shortage),
             self.jobs_ahead_reason(job, shortage),
+            self.fair_share_reason(job, shortage),
             self.round_robin_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
@@ -123,6 +126,23 @@ impl Machine {
         let expires = self.expires_at(job).map(|at| self.calendar.to_wall(at));
         reasons.extend(expires.map(|until_ms| JobReason::Expires { until_ms }));
         reasons
+    }
+
+    /// Describes the signal or the sleep that a job waits for.
+    fn wait_reason(&self, job: &Job) -> Option<JobReason> {
+        let wait = self.open_wait(job)?;
+        let (name, until_ms) = (wait.name, wait.until_ms?);
+        let until = format_utc(until_ms);
+        if wait.sleep {
+            let text = format!("It is sleeping in '{name}' until {until}.");
+            return Some(JobReason::Sleeping { text, name, until_ms });
+        }
+        let text = format!(
+            "It is waiting for the signal '{name}' until {until}. To send it: raftq send {} NAME \
+             [VALUE]",
+            job.id
+        );
+        Some(JobReason::Waiting { text, name, until_ms })
     }
 
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is
@@ -240,7 +260,7 @@ fn workers_stopping_reason(workers: u64) -> JobReason {
 fn delay_reason(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
     // A released attempt will run again under the same number.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back());
-    match before.filter(|past| past.attempt < job.attempt) {
+    match before.filter(|past| past.attempt < job.attempt && !job.is_suspended()) {
         Some(past) => Some(JobReason::Retry {
             attempt: job.attempt,
             until_ms,

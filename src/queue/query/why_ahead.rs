@@ -10,6 +10,7 @@ use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, Shortage};
+use crate::types::GroupName;
 
 /// Maximum number of groups whose jobs are counted. With more, the count is a lower bound.
 const GROUPS_MAX: usize = 4096;
@@ -26,7 +27,7 @@ impl Machine {
         }
         let (own, sequence, leaves_max) = (job.lane(), &job.sequence, AHEAD_LEAVES_MAX);
         let (ahead, has_all_ahead) = match self.group_of(job) {
-            Some(_) if self.indexes.group_rules(&job.queue).ordered => (0, true),
+            Some(_) if self.group_rules_for(job).ordered => (0, true),
             Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
             None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
         };
@@ -60,16 +61,19 @@ impl Machine {
         }
         let is_all = names.len() <= GROUPS_MAX;
         let mut names = names.into_iter().take(GROUPS_MAX).collect_set();
-        let rules = self.indexes.group_rules(queue);
+        let rules = |name: &GroupName| self.rules_of_group(queue, name);
         // No line lists a group at its limit, but it competes for the slot that its job will free.
-        if rules.limit.is_some() && (shortage.workers || shortage.queue_limit) {
+        if shortage.workers || shortage.queue_limit {
             let running = self.running_jobs().filter(|(_, other)| other.queue == *queue);
-            names.extend(running.filter_map(|(_, other)| other.group()));
+            let groups = running.filter_map(|(_, other)| other.group());
+            names.extend(groups.filter(|name| rules(name).limit.is_some()));
         }
         let others = names.into_iter().filter(|name| Some(*name) != job.group());
-        let others = others.filter_map(|name| self.indexes.groups().get(queue, name));
-        let others = others.filter(|group| group.state().held_until_ms.is_none());
-        for group in others.chain(self.group_of(job).filter(|_| !rules.ordered)) {
+        let others =
+            others.filter_map(|name| Some((self.indexes.groups().get(queue, name)?, rules(name))));
+        let others = others.filter(|(group, _)| group.state().held_until_ms.is_none());
+        let own_group = self.group_of(job).map(|group| (group, self.group_rules_for(job)));
+        for (group, rules) in others.chain(own_group.filter(|(_, rules)| !rules.ordered)) {
             if !rules.ordered || self.first_lane(group).is_some_and(|it| rivals.includes(&it)) {
                 let lines = group.lines().iter().filter(|line| rivals.includes(line.lane()));
                 count += lines.map(|line| line.jobs.len() as u64).sum::<u64>();

@@ -33,6 +33,28 @@ impl Machine {
             .filter(move |it| it.status == status)
     }
 
+    /// Explains that an element waits for a place under its array's limit.
+    pub(super) fn array_limit_reason(&self, element: &Job) -> Option<JobReason> {
+        let places = self.indexes.arrays().of_element(element)?;
+        let (job, limit, running) = (element.options().batch?, places.limit?, places.active);
+        let is_next_in_line = !element.awaits_array_place() && places.starts_allowed() > 0;
+        if is_next_in_line || places.has_free_place() || element.has_start_condition() {
+            return None;
+        }
+        let ready = places.ready.get_min().filter(|_| places.starts_allowed() > 0);
+        let ready = ready.map(|(_, id)| {
+            format!(", and the other places go to earlier elements, such as job {id}")
+        });
+        let text = format!(
+            "Its array runs at most {} at once: {} running or stopping{}. To change the limit: \
+             raftq update {job} --array-limit N",
+            format_count(limit.into(), "element", "elements"),
+            format_count(running, "is", "are"),
+            ready.unwrap_or_default()
+        );
+        Some(JobReason::ArrayAtLimit { text, job, running, limit })
+    }
+
     /// Adds an array's counts, its first failed, running and pending elements, and the reasons why
     /// that pending element waits. Does nothing for any other job.
     pub(super) fn explain_elements(&self, array: &Job, reasons: &mut Vec<JobReason>) {

@@ -106,7 +106,7 @@ impl Machine {
     fn blockers<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (Wait, JobId)> + 'a {
         let after = job.options().after.as_slice().iter().enumerate();
         let after = after.filter(|(bit, _)| job.waits() >> bit & 1 == 1);
-        let group = self.group_of(job).filter(|_| self.indexes.group_rules(&job.queue).ordered);
+        let group = self.group_of(job).filter(|_| self.group_rules_for(job).ordered);
         let front =
             group.into_iter().flat_map(|it| it.lines().jobs_in_order().iter().take(FRONT_JOBS_MAX));
         let earlier = front.take_while(|(sequence, _)| **sequence < job.sequence);

@@ -49,12 +49,13 @@ impl Machine {
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
     pub(super) fn group_order_reason(&self, job: &Job) -> Option<JobReason> {
         let order = self.group_of(job)?.lines().jobs_in_order();
-        if !self.indexes.group_rules(&job.queue).ordered {
+        if !self.group_rules_for(job).ordered {
             return None;
         }
         let first = self.jobs.get(order.get_min()?.1).filter(|it| it.sequence < job.sequence)?;
         let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
         let waits = match self.calendar.held_until(first) {
+            Some(at) if first.is_suspended() => format!(", which waits until {}", format_utc(at)),
             Some(at) if first.run.is_some() => format!(", which is retried at {}", format_utc(at)),
             Some(at) => format!(", which is scheduled for {}", format_utc(at)),
             None if first.is_held() => ", which is waiting for other jobs".into(),
@@ -74,7 +75,7 @@ impl Machine {
     /// Explains that a ready job's lane is beyond the lanes that its group offers.
     pub(super) fn group_tag_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
-        let is_ordered = self.indexes.group_rules(&job.queue).ordered;
+        let is_ordered = self.group_rules_for(job).ordered;
         if is_ordered || job.is_held() || group.is_offered_lane(&job.lane()) {
             return None;
         }
@@ -92,7 +93,7 @@ impl Machine {
     /// Names the attempts that fill the group's limit.
     pub(super) fn group_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
-        let (active, limit) = (group.active_count(), self.indexes.group_rules(&job.queue).limit?);
+        let (active, limit) = (group.active_count(), self.group_rules_for(job).limit?);
         if active < u64::from(limit) {
             return None;
         }
@@ -123,8 +124,7 @@ impl Machine {
     }
 
     pub(super) fn group_rate_reason(&self, job: &Job) -> Option<JobReason> {
-        let state =
-            self.group_of(job)?.state().with_rules(self.indexes.group_rules(&job.queue), self.now);
+        let state = self.group_of(job)?.state().with_rules(self.group_rules_for(job), self.now);
         let (rate, until_ms) = (state.rules.rate?, self.calendar.to_wall(state.next_start_ms()?));
         let next = format_utc(until_ms);
         let text = format!(
@@ -144,7 +144,7 @@ fn group_sentence(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
 }
 
 /// Formats a time as in `2026-11-27T10:00:00Z`, rounded up to a second.
-fn format_utc(at: Millis) -> String {
+pub(super) fn format_utc(at: Millis) -> String {
     let seconds = i64::try_from(at.0.div_ceil(1000)).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::collections::CollectExt;
 use crate::jobs::reason::{JobReason, format_count};
 use crate::jobs::resources::Size;
-use crate::queue::index::ready_lines::{Class, Lane, Position};
+use crate::queue::index::ready_lines::{Class, GroupFront, Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -44,16 +45,17 @@ impl Machine {
     /// Names the job for which a ready job's group or queue reserves its last slot.
     pub(super) fn reserved_slot_reason(&self, job: &Job) -> Option<JobReason> {
         let queue = self.queue(&job.queue).filter(|_| job.is_ready())?;
-        let (rules, lane) = (queue.rules.as_ref()?, job.lane());
+        let (rules, lane) = (self.group_rules_for(job), job.lane());
+        let queue_limit = queue.rules.as_ref().and_then(|rules| rules.limit);
         let is_last = |limit: Option<u32>, active: u64| limit.map(u64::from) == Some(active + 1);
         let is_alive = |_: &_, _| true;
         let mut slots = LastSlots::new(self, &is_alive);
-        let group = self.group_of(job).filter(|it| {
-            !rules.per_group.ordered && is_last(rules.per_group.limit, it.active_count())
-        });
+        let group = self
+            .group_of(job)
+            .filter(|it| !rules.ordered && is_last(rules.limit, it.active_count()));
         let (urgent, group) = match group.and_then(|group| slots.group_reservation(group, &lane)) {
             Some(urgent) => (urgent, job.group().cloned()),
-            None if is_last(rules.limit, queue.active_count()) => {
+            None if is_last(queue_limit, queue.active_count()) => {
                 (slots.queue_reservation(&lane)?, None)
             }
             None => return None,
@@ -111,6 +113,40 @@ impl Machine {
         (total > 0).then_some(JobReason::HoldersWaiting { text, running: total, jobs })
     }
 
+    /// Counts the owners who go before a ready job's owner, because they have fewer running jobs.
+    pub(super) fn fair_share_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
+        let shares_limit = shortage.queue_limit || shortage.queue_rate;
+        let owner = job.owner().filter(|_| job.is_ready() && (shares_limit || shortage.workers))?;
+        let running = self.owner_active_count(job)?;
+        let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
+        let workers: Vec<_> = live
+            .filter(|it| shares_limit || self.accepts_job(it, job))
+            .take(EXAMINED_MAX)
+            .collect();
+        let lines = self.indexes.ready().lines_of(&job.queue).take(EXAMINED_MAX);
+        let rivals = lines.filter(|(lane, _)| {
+            lane.rank == job.rank() && workers.iter().any(|it| self.registry.accepts_lane(it, lane))
+        });
+        let fronts = rivals.flat_map(|(_, line)| line.groups().values()).take(EXAMINED_MAX);
+        let ahead = fronts.filter(|it| self.front_active_count(it).is_some_and(|it| it < running));
+        let groups = ahead.map(|front| &front.group).collect_set().len() as u64;
+        let text = format!(
+            "Its owner '{owner}' has {} in this queue; {} first.",
+            format_count(running, "running job", "running jobs"),
+            format_count(groups, "owner with fewer goes", "owners with fewer go")
+        );
+        (groups > 0).then(|| JobReason::FairShare { text, group: owner.clone(), running, groups })
+    }
+
+    /// Returns the number of attempts by which a job's owner is compared with other owners.
+    fn owner_active_count(&self, job: &Job) -> Option<u64> {
+        Some(self.indexes.groups().get(&job.queue, job.sharing_owner()?)?.active_count())
+    }
+
+    fn front_active_count(&self, front: &GroupFront) -> Option<u64> {
+        self.owner_active_count(self.jobs.get(&front.job)?)
+    }
+
     /// Counts the other groups and queues whose turn comes before this job's.
     pub(super) fn round_robin_reason(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
@@ -149,6 +185,12 @@ impl Machine {
             None => ungrouped?,
         };
         let (groups, is_all) = line.groups().count_below(&own, AHEAD_LEAVES_MAX);
+        // Between two owners, the turn only breaks a tie.
+        let own_count = self.owner_active_count(job);
+        let ahead = line.groups().iter().take(EXAMINED_MAX).take_while(|(it, _)| **it < own);
+        let counts =
+            ahead.filter_map(|(_, front)| Some((own_count?, self.front_active_count(front)?)));
+        let groups = groups - counts.filter(|(own, other)| own != other).count() as u64;
         Some((groups + u64::from(ungrouped.is_some_and(|it| it < own)), is_all))
     }
 

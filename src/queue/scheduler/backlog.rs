@@ -7,6 +7,7 @@ use crate::queue::index::workers::Place;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
+use crate::queue::scheduler::fair_share::{Contender, first_contender};
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::open_line::{Key, OpenLine, Source};
 use crate::queue::scheduler::proposed::{Proposed, Start};
@@ -27,6 +28,10 @@ pub(super) struct Backlog<'a> {
     may_run_out: Option<bool>,
     /// The jobs that have reserved workers in this round.
     reserving: Vec<(JobId, KeptTurn)>,
+    /// The next groups of all lines. `None` unless the queue has jobs of owners.
+    contenders: Option<Vec<Contender<'a>>>,
+    /// The line of the first of `contenders`.
+    preferred_line: Option<usize>,
 }
 
 impl<'a> Backlog<'a> {
@@ -50,9 +55,17 @@ impl<'a> Backlog<'a> {
             );
         }
         let (may_lose_worker, reserving) = (Vec::new(), Vec::new());
-        let mut backlog =
-            Self { machine, lines: open, may_lose_worker, may_run_out: None, reserving };
+        let mut backlog = Self {
+            machine,
+            lines: open,
+            may_lose_worker,
+            may_run_out: None,
+            reserving,
+            contenders: None,
+            preferred_line: None,
+        };
         if let Some(lane) = backlog.lines.first().map(|line| line.source.lane) {
+            backlog.contenders = machine.indexes.owned().has_pending(&lane.queue).then(Vec::new);
             for (start, number) in proposed.starts(&lane.queue) {
                 backlog.take_turn(start, *number);
             }
@@ -71,6 +84,9 @@ impl<'a> Backlog<'a> {
             return None;
         }
         self.lines.retain_mut(|line| line.refresh(quota, workers));
+        if self.contenders.is_some() {
+            self.preferred_line = self.prefer_first_contender(quota, workers);
+        }
         if self.lines.len() <= 1 {
             return self.lines.first()?.key();
         }
@@ -80,6 +96,22 @@ impl<'a> Backlog<'a> {
         }
         let (at, is_grouped) = self.next_line()?;
         self.earliest_usable_turn(at, is_grouped, OpenLine::key)
+    }
+
+    /// Chooses the next group in a queue that owners share, and returns its line.
+    fn prefer_first_contender(
+        &mut self,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+    ) -> Option<usize> {
+        let all = self.contenders.as_mut()?;
+        all.clear();
+        for (at, line) in self.lines.iter_mut().enumerate() {
+            line.list_contenders(at, quota, workers, all);
+        }
+        let first = first_contender(all, self.machine, workers.memory)?;
+        self.lines.get_mut(first.line)?.prefer(first);
+        Some(first.line)
     }
 
     /// Returns whether the queue's limit or rate may stop it while its workers have free slots.
@@ -154,6 +186,9 @@ impl<'a> Backlog<'a> {
         let turns = (!is_plain).then(|| line.turns(is_grouped));
         if target.is_reserving {
             workers.reserve(pool, job, size);
+            if self.contenders.iter().flatten().any(|it| it.has_lost_worker(workers)) {
+                workers.memory.make_reservation_firm(job);
+            }
             if quota.is_limited_for(group) && workers.reservations().iter().any(|it| it.job == job)
             {
                 quota.reserve(group);
@@ -193,7 +228,8 @@ impl<'a> Backlog<'a> {
             let (turn, _) = self.earliest_usable_turn(at, false, OpenLine::first_ungrouped)?;
             Some(((turn, sequence), at, false))
         });
-        let grouped = lines().filter_map(|(at, line)| Some((line.first_group()?, at, true)));
+        let grouped = lines().filter(|(at, _)| self.preferred_line.is_none_or(|it| it == *at));
+        let grouped = grouped.filter_map(|(at, line)| Some((line.first_group()?, at, true)));
         grouped.chain(ungrouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
     }
 

@@ -1,6 +1,6 @@
 //! What a leader's scheduler remembers between rounds. A new leader starts without it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::machine::Machine;
@@ -30,6 +30,8 @@ pub(crate) struct Memory {
     kept_turns: BTreeMap<JobId, KeptTurn>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
+    /// The jobs of owners whose reservations have kept another job from starting.
+    firm: BTreeSet<JobId>,
     pub(super) returns: Returns,
 }
 
@@ -38,6 +40,9 @@ impl Memory {
     pub(super) fn expire(&mut self, machine: &Machine) {
         self.returns.sweep_finished_jobs(machine);
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_INTERVAL_MS);
+        if !self.firm.is_empty() {
+            self.firm.retain(|id| machine.job(*id).is_some_and(|job| job.is_ready()));
+        }
         self.kept_turns.retain(|id, kept| {
             machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)
                 && machine.rules(&kept.lane.queue).is_none_or(|it| it.paused_ms.is_none())
@@ -52,6 +57,16 @@ impl Memory {
     pub(super) fn keep_turn(&mut self, job: JobId, turn: KeptTurn, has_reservation: bool) {
         if self.kept_turns.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
             self.kept_turns.entry(job).or_insert(turn);
+        }
+    }
+
+    pub(super) fn has_firm_reservation(&self, job: JobId) -> bool {
+        self.firm.contains(&job)
+    }
+
+    pub(super) fn make_reservation_firm(&mut self, job: JobId) {
+        if self.firm.len() < KEPT_MAX {
+            self.firm.insert(job);
         }
     }
 

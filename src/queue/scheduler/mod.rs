@@ -47,6 +47,7 @@
 
 mod backlog;
 mod candidates;
+mod fair_share;
 mod last_slot;
 mod memory;
 mod open_line;
@@ -88,6 +89,7 @@ enum Choice {
 ///
 /// Jobs are considered by priority. Within a priority, queues take turns. Within a queue, groups
 /// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
+/// Among owners, the one with the fewest running jobs goes first (see `fair_share.rs`).
 ///
 /// A job is skipped if its queue or group is blocked, or if no suitable live worker has room for
 /// it. A skipped job blocks other jobs only in an ordered group, or if a worker or the last slot of

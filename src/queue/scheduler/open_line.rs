@@ -7,6 +7,7 @@ use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn};
 use crate::queue::index::skyline::Point;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::fair_share::{CONTENDERS_MAX, Contender};
 use crate::queue::scheduler::memory::KeptTurn;
 use crate::queue::scheduler::points::{GroupSizes, JobSizes, line_skyline};
 use crate::queue::scheduler::proposed::Proposed;
@@ -117,6 +118,8 @@ pub(super) struct OpenLine<'a> {
     ungrouped_target: Option<Target<'a>>,
     /// The same for the first of `groups`.
     group_target: Option<Target<'a>>,
+    /// The group that goes before the first of `groups`, until the next refresh.
+    preferred: Option<(Key, Target<'a>)>,
     /// Set if the next jobs can only reserve. That stays so until the claims of the pool or the
     /// version of the quota change, so another pool's reservation costs this line no search.
     reserves_at: Option<(u64, u64)>,
@@ -139,6 +142,7 @@ impl<'a> OpenLine<'a> {
             groups: BTreeMap::new(),
             ungrouped_target: None,
             group_target: None,
+            preferred: None,
             reserves_at: None,
         }
     }
@@ -168,6 +172,7 @@ impl<'a> OpenLine<'a> {
             groups,
             ungrouped_target: None,
             group_target: None,
+            preferred: None,
             reserves_at: None,
         })
     }
@@ -175,6 +180,7 @@ impl<'a> OpenLine<'a> {
     /// Finds the next jobs and their targets. Returns `false` if there is none.
     pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut Workers<'a>) -> bool {
         let Source { lane, pool, .. } = self.source;
+        self.preferred = None;
         let version = (workers.reservation_count(pool), quota.version());
         if self.reserves_at == Some(version) {
             return true;
@@ -239,6 +245,35 @@ impl<'a> OpenLine<'a> {
         }
     }
 
+    /// Appends the next groups in turn to `all`. `line` is this line's position in its backlog.
+    pub(super) fn list_contenders(
+        &mut self,
+        line: usize,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+        all: &mut Vec<Contender<'a>>,
+    ) {
+        let Source { machine, lane, pool, .. } = self.source;
+        let Some(first) = self.group_target else { return };
+        let plain = lane.size.is_one_slot_without_needs().then_some(first);
+        let mut listed = Vec::new();
+        while listed.len() < CONTENDERS_MAX
+            && let Some(target) = self.find_next_group(quota, workers, plain)
+            && let Some((key, (name, cursor))) = self.groups.pop_first()
+        {
+            let (job, active) =
+                (cursor.first.and_then(|(_, id)| machine.job(id)), quota.active_count(name));
+            all.extend(job.map(|job| Contender { line, pool, key, job, target, active }));
+            listed.push((key, (name, cursor)));
+        }
+        self.groups.extend(listed);
+    }
+
+    /// Makes one of the line's contenders its next group.
+    pub(super) fn prefer(&mut self, contender: &Contender<'a>) {
+        self.preferred = Some((contender.key, contender.target));
+    }
+
     fn add_group_cursor(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
         let Source { lane, proposed, .. } = self.source;
         let Some(line) = quota.track_group(name).and_then(|it| it.lines().get(lane)) else {
@@ -252,7 +287,9 @@ impl<'a> OpenLine<'a> {
     }
 
     pub(super) fn first_group(&self) -> Option<Key> {
-        self.groups.first_key_value().map(|(key, _)| *key)
+        self.preferred
+            .map(|(key, _)| key)
+            .or_else(|| self.groups.first_key_value().map(|(key, _)| *key))
     }
 
     pub(super) fn first_ungrouped(&self) -> Option<Key> {
@@ -266,7 +303,11 @@ impl<'a> OpenLine<'a> {
     }
 
     pub(super) fn target(&self, is_grouped: bool) -> Option<Target<'a>> {
-        if is_grouped { self.group_target } else { self.ungrouped_target }
+        if is_grouped {
+            self.preferred.map(|(_, target)| target).or(self.group_target)
+        } else {
+            self.ungrouped_target
+        }
     }
 
     /// Returns whether a reservation later in the round may take the line's worker away.
@@ -277,7 +318,11 @@ impl<'a> OpenLine<'a> {
 
     /// Returns the next job and its group.
     pub(super) fn next_job(&self, is_grouped: bool) -> Option<(JobId, Option<&'a GroupName>)> {
-        let group = self.groups.values().next().filter(|_| is_grouped);
+        let group = match &self.preferred {
+            _ if !is_grouped => None,
+            Some((key, _)) => self.groups.get(key),
+            None => self.groups.values().next(),
+        };
         let (_, job) = group.map_or(&self.ungrouped, |(_, cursor)| cursor).first?;
         Some((job, group.map(|(name, _)| *name)))
     }
@@ -307,7 +352,10 @@ impl<'a> OpenLine<'a> {
             self.ungrouped.advance(source.proposed);
             return overtaken;
         }
-        let (_, (name, mut cursor)) = self.groups.pop_first()?;
+        let (name, mut cursor) = match self.preferred.take() {
+            Some((key, _)) => self.groups.remove(&key)?,
+            None => self.groups.pop_first()?.1,
+        };
         let overtaken = cursor.overtaken_job(source, workers);
         cursor.turn = Recency::Proposed(number);
         cursor.advance(source.proposed);

@@ -35,6 +35,9 @@ pub(super) struct Quota<'a> {
 
 struct GroupQuota<'a> {
     group: &'a Group,
+    rules: GroupRules,
+    /// The number of running, stopping and proposed attempts.
+    active: u64,
     starts_left: u64,
     /// See [`Quota::slots`].
     slots: u64,
@@ -107,7 +110,16 @@ impl<'a> Quota<'a> {
 
     /// Returns whether a limit or a rate applies to the jobs of a group.
     pub(super) fn is_limited_for(&self, group: Option<&GroupName>) -> bool {
-        self.is_limited || group.is_some() && !self.rules.is_empty()
+        self.is_limited || group.is_some_and(|name| !self.rules_of(name).is_empty())
+    }
+
+    fn rules_of(&self, group: &GroupName) -> GroupRules {
+        self.machine.indexes.exceptions().rules_for(self.queue, group, self.rules)
+    }
+
+    /// Returns the number of running, stopping and proposed attempts of an examined group.
+    pub(super) fn active_count(&self, group: &GroupName) -> u64 {
+        self.groups.get(&GroupKey::new(group)).map_or(0, |quota| quota.active)
     }
 
     pub(super) fn may_examine_more_groups(&self) -> bool {
@@ -121,19 +133,20 @@ impl<'a> Quota<'a> {
             return Some(known.group);
         }
         let proposed = self.proposed.count_in_group(self.queue, &key);
-        if self.rules.limit.is_some_and(|limit| proposed >= u64::from(limit)) {
+        let rules = self.rules_of(name);
+        if rules.limit.is_some_and(|limit| proposed >= u64::from(limit)) {
             return None;
         }
         let group = self.machine.indexes.groups().get(self.queue, name)?;
         let starts_left =
-            group.starts_allowed_now(self.rules, self.machine.now()).saturating_sub(proposed);
-        let mut order = self
-            .rules
+            group.starts_allowed_now(rules, self.machine.now()).saturating_sub(proposed);
+        let mut order = rules
             .ordered
             .then(|| OrderedJobs { first: None, rest: group.lines().jobs_in_order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
-        let slots = slots_left(self.rules.limit, group.active_count() + proposed);
-        self.groups.insert(key, GroupQuota { group, starts_left, slots, order });
+        let active = group.active_count() + proposed;
+        let slots = slots_left(rules.limit, active);
+        self.groups.insert(key, GroupQuota { group, rules, active, starts_left, slots, order });
         Some(group)
     }
 
@@ -155,7 +168,7 @@ impl<'a> Quota<'a> {
 
     /// Records that a line listed a group which cannot start its job.
     pub(super) fn record_skipped_group(&mut self, name: &GroupName) {
-        let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != self.rules;
+        let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != quota.rules;
         self.outdated +=
             usize::from(self.groups.get(&GroupKey::new(name)).is_some_and(is_outdated));
     }
@@ -164,7 +177,9 @@ impl<'a> Quota<'a> {
     pub(super) fn count_start(&mut self, group: Option<&GroupName>) {
         self.reserve(group);
         let quota = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name)));
-        if let Some(order) = quota.and_then(|quota| quota.order.as_mut()) {
+        let Some(quota) = quota else { return };
+        quota.active += 1;
+        if let Some(order) = &mut quota.order {
             order.advance(self.proposed);
         }
     }

@@ -75,7 +75,8 @@ impl Returns {
 
 /// Returns whether a job's last attempt was a return. A wrong `true` only changes a preference.
 fn was_returned(job: &Job, delays_before: Option<u32>) -> bool {
-    let Some(extra) = &job.extra else { return false };
+    // An attempt that ended in a wait is not in the history.
+    let Some(extra) = job.extra.as_ref().filter(|_| !job.is_suspended()) else { return false };
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
     // A delay would fail such a job, so it is returned as unstarted.
     if job.options().is_at_most_once() {

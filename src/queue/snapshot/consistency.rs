@@ -178,6 +178,7 @@ impl Machine {
             }
             rebuilt.insert(job);
         }
+        assert_eq!(rebuilt.restore_exceptions(self.exception_records().collect()), Ok(()));
         self.group_records().for_each(|group| rebuilt.restore_group(&group));
         for (queue, last) in self.indexes.groups().sweeps() {
             rebuilt.indexes.set_sweep_cursor(queue, last.clone());

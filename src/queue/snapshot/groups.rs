@@ -1,16 +1,19 @@
-//! The image records of groups, sweeps and turns.
+//! The image records of groups, sweeps, turns and exceptions.
 //!
 //! These records follow the jobs. Restoring the jobs creates the groups and lines, and the records
 //! then overwrite the state that cannot be derived. The digest detects a missing record.
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::groups::ExceptionChange;
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Size;
 use crate::queue::index::groups::GroupState;
 use crate::queue::index::ready_lines::{Class, Lane, Turn, Work};
 use crate::queue::machine::Machine;
-use crate::types::{GroupName, QueueName};
+use crate::queue::snapshot::image::ImageError;
+use crate::queue::snapshot::restore_job::inconsistency_error;
+use crate::types::{GroupName, Level, QueueName};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct GroupRecord {
@@ -18,6 +21,9 @@ pub(super) struct GroupRecord {
     name: GroupName,
     pub(super) state: GroupState,
 }
+
+/// One rule that a group overrides.
+pub(super) type ExceptionRecord = (QueueName, GroupName, ExceptionChange);
 
 /// The turn of a queue or of a group in one line.
 #[derive(Serialize, Deserialize)]
@@ -78,6 +84,29 @@ impl Machine {
             })
         });
         of_queues.chain(of_groups).filter(|it| it.turn.max(it.ungrouped_turn) > Turn::default())
+    }
+
+    pub(super) fn exception_records(&self) -> impl Iterator<Item = ExceptionRecord> {
+        self.indexes.exceptions().iter().flat_map(|(queue, it)| {
+            let limit = it.overrides_limit.then_some(ExceptionChange::Limit(it.limit));
+            let rate = it.overrides_rate.then_some(ExceptionChange::Rate(it.rate));
+            limit.into_iter().chain(rate).map(move |rule| (queue.clone(), it.group.clone(), rule))
+        })
+    }
+
+    /// Leaves the groups unchanged, because their own records have their rules.
+    pub(super) fn restore_exceptions(
+        &mut self,
+        records: Vec<ExceptionRecord>,
+    ) -> Result<(), ImageError> {
+        records.into_iter().try_for_each(|(queue, group, rule)| {
+            if self.level < Level::OWNERS {
+                return Err(inconsistency_error("exceptions need a higher feature level"));
+            }
+            self.indexes
+                .change_exception(&queue, &group, rule)
+                .map_err(|it| inconsistency_error(&it))
+        })
     }
 
     pub(super) fn restore_group(&mut self, record: &GroupRecord) {

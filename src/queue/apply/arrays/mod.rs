@@ -4,6 +4,7 @@
 //! An array accepts its elements only in order, so its count of members tells a client where an
 //! interrupted submit resumes, even if those members were purged.
 
+mod limits;
 mod spares;
 
 use std::collections::BTreeSet;

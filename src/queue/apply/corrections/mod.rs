@@ -36,6 +36,11 @@ impl Machine {
             let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
         }
+        if correction.array_limit.is_some() && !job.is_array() && self.array_of(job).is_none() {
+            return Err(ChangeError::Rejected(
+                "the job is not an array: omit array-limit, or specify the id of an array".into(),
+            ));
+        }
         let options = correction.applied_to(job.options());
         if options == *job.options() {
             return Ok(());

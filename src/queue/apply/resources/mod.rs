@@ -3,9 +3,10 @@
 //! A job that needs more than one slot, or any resource, is *sized*. Its attempt keeps its grant
 //! for as long as its process may run: while it is running, detached or stopping.
 
+use crate::collections::{self, CollectExt};
 use crate::jobs::job::{NewJob, PAST_MAX};
 use crate::jobs::resources::{
-    AttemptUsage, JobUsage, Resources, Selection, Size, Usage, WorkerResources,
+    AttemptUsage, DeviceHolder, JobUsage, Resources, Selection, Size, Usage, WorkerResources,
 };
 use crate::queue::index::hardware::Hardware;
 use crate::queue::index::resources::{Allocations, Grant, Room};
@@ -149,7 +150,38 @@ impl Machine {
             free: self.allocations.free(worker),
             queues: selection.queues,
             dedicated: selection.dedicated,
+            holders: self.device_holders(worker),
         })
+    }
+
+    /// Lists the devices of a worker's running, detached and stopping attempts.
+    fn device_holders(&self, worker: &WorkerId) -> Vec<DeviceHolder> {
+        let running =
+            self.registry.get(worker).into_iter().flat_map(|it| it.running.values().copied());
+        let stopping = self.stopping.by_worker(worker).map(|attempt| attempt.job);
+        let jobs = running.chain(stopping).chain(self.leases.detached_from(worker, None));
+        let mut holders = Vec::new();
+        for grant in jobs.collect_set().into_iter().filter_map(|id| self.allocations.grant_of(id)) {
+            // A stopping attempt can outlive its job.
+            let (job, stopping) = (self.jobs.get(&grant.job), self.stopping.get(grant.job));
+            let Some(queue) = stopping.map(|it| &it.queue).or(job.map(|it| &it.queue)) else {
+                continue;
+            };
+            for (name, resource) in grant.resources.iter() {
+                holders.extend(resource.devices().iter().map(|device| DeviceHolder {
+                    resource: name.to_owned(),
+                    device: device.clone(),
+                    job: grant.job,
+                    queue: queue.clone(),
+                    owner: job.and_then(|job| job.owner().cloned()),
+                }));
+            }
+        }
+        // Shorter names come first, so that device 2 precedes device 10.
+        collections::sort_by_key(&mut holders, |it| {
+            (it.resource.clone(), it.device.len(), it.device.clone())
+        });
+        holders
     }
 }
 

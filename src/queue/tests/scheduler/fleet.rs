@@ -25,6 +25,11 @@ pub(super) fn in_group(name: &str, options: Options) -> Options {
     Options { group: GroupName::new(name).ok(), ..options }
 }
 
+pub(super) fn owned_by(name: &str, options: Options) -> Options {
+    let setup = options.setup.as_deref().cloned().unwrap_or_default();
+    Options { setup: Setup { owner: GroupName::new(name).ok(), ..setup }.shared(), ..options }
+}
+
 fn amount_in_base_units(name: &str, amount: u64) -> u64 {
     if name == "mem" { amount << 20 } else { amount }
 }
@@ -61,6 +66,11 @@ impl Fleet {
     /// Creates a fleet whose cached skylines outlive the entries.
     pub(super) fn unchecked() -> Self {
         Self { rig: Rig::at_level(Level::PLACEMENT).unchecked(), ..Self::with_round_trips() }
+    }
+
+    pub(super) fn at_newest_level(mut self) -> Self {
+        self.rig.raise_level(Level::NEWEST);
+        self
     }
 
     pub(super) fn register(&mut self, name: &str, host: &Host<'_>) {

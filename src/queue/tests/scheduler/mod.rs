@@ -1,5 +1,8 @@
 //! Which job starts next and where, under the rules of queues and groups.
 
+mod array_limits;
+mod exceptions;
+mod fair_share;
 mod fleet;
 mod group_properties;
 pub(super) mod groups;

@@ -1,0 +1,109 @@
+//! The rows for owners, array limits, exceptions and durable waits.
+
+use bytes::Bytes;
+
+use crate::jobs::command::{Command, Pair};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::array::element_id;
+use crate::jobs::groups::ExceptionChange;
+use crate::jobs::job::NewJob;
+use crate::jobs::job::correction::Correction;
+use crate::jobs::options::Options;
+use crate::jobs::signals::WaitRequest;
+use crate::types::{Incarnation, Level, QueueName};
+use crate::wire::message::{Reply, Request};
+
+use super::node::{Cost, Fixture, Node, id, ids, job, worker};
+
+fn fixture_with(jobs: impl Iterator<Item = NewJob>) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::OWNERS);
+    fixture.submit(jobs);
+    fixture
+}
+
+fn owned_by(owner: u64) -> Options {
+    let setup = Setup { owner: format!("u{owner}").parse().ok(), ..Setup::default() }.shared();
+    Options { setup, ..Options::default() }
+}
+
+/// Creates the array 0 with a limit of 5. Its first element is running.
+fn node_with_array(jobs: u64) -> Node {
+    let setup =
+        Setup { array_size: jobs.try_into().ok(), array_limit: Some(5), ..Setup::default() }
+            .shared();
+    let array = job(0, "default", Options { hold: true, setup, ..Options::default() });
+    let element = job(0, "default", Options { batch: Some(id(0)), ..owned_by(0) });
+    let elements = (0..jobs).map(|at| NewJob { id: element_id(id(0), at), ..element.clone() });
+    let mut fixture = fixture_with(std::iter::once(array).chain(elements));
+    fixture.start_jobs(0, 1, []);
+    let first = Pair { job: element_id(id(0), 0), worker: worker(0), incarnation: Incarnation(1) };
+    fixture.apply(Command::AssignJob(vec![first]));
+    Node::new(fixture)
+}
+
+fn suspend_first_element(node: &mut Node) {
+    let (job, name) = (element_id(id(0), 0), "go".into());
+    let fence = node.machine().job(job).unwrap().fence().unwrap();
+    let wait =
+        WaitRequest { job, fence, name, timeout_ms: 60_000, sleep: false, stop: true, call: 1 };
+    node.request(Request::WaitForSignal(Box::new(wait)));
+    assert!(node.machine().job(job).unwrap().is_suspended());
+}
+
+pub(super) fn wait_cost(jobs: u64) -> Cost {
+    node_with_array(jobs).measure_worst_turn(suspend_first_element)
+}
+
+pub(super) fn signal_cost(jobs: u64) -> Cost {
+    let (mut node, id) = (node_with_array(jobs), element_id(id(0), 0));
+    suspend_first_element(&mut node);
+    node.measure_worst_turn(|node| {
+        node.request(Request::SendSignal {
+            id,
+            name: "go".into(),
+            value: Bytes::new(),
+            json: false,
+        });
+        assert_eq!(node.machine().job(id).unwrap().held_ms(), None);
+    })
+}
+
+pub(super) fn set_owners_cost(jobs: u64) -> Cost {
+    node_with_array(jobs).measure_worst_turn(|node| {
+        let reply = node.request(Request::SetOwners { enabled: true });
+        assert!(node.machine().keys().records_owners(), "{reply:?}");
+    })
+}
+
+pub(super) fn exception_cost(jobs: u64) -> Cost {
+    node_with_array(jobs).measure_worst_turn(|node| {
+        for change in [ExceptionChange::Limit(Some(1)), ExceptionChange::DefaultLimit] {
+            let (queue, group) = (QueueName::default(), "u0".parse().unwrap());
+            let reply = node.request(Request::ChangeGroupException { queue, group, change });
+            assert!(matches!(reply, Reply::QueueChanged { .. }), "{reply:?}");
+        }
+    })
+}
+
+pub(super) fn array_limit_cost(jobs: u64) -> Cost {
+    node_with_array(jobs).measure_worst_turn(|node| {
+        for (limit, held) in [(0, 1), (1, jobs)] {
+            let options =
+                Box::new(Correction { array_limit: Some(limit), ..Correction::default() });
+            node.request(Request::UpdateJobs { ids: ids([0]), options, for_retry: false });
+            node.advance_ticks(20);
+            assert_eq!(node.machine().counts().held, held);
+        }
+    })
+}
+
+pub(super) fn assign_cost<const OWNERS: u64>(jobs: u64) -> Cost {
+    let mut fixture = fixture_with((0..jobs).map(|at| job(at, "default", owned_by(at % OWNERS))));
+    fixture.start_jobs(0, 1000, []);
+    Node::new(fixture).measure_worst_turn(|node| {
+        node.heartbeat(0);
+        node.advance_ticks(5);
+        assert_eq!(node.machine().counts().running, jobs.min(1000));
+    })
+}

@@ -1,0 +1,182 @@
+//! Owners share a queue by their numbers of running jobs.
+
+use crate::jobs::command::Command;
+use crate::jobs::job::{Serves, Status};
+use crate::jobs::lease::ProcessClaim;
+use crate::jobs::options::Options;
+use crate::jobs::resources::Selection;
+use crate::queue::scheduler::{Proposed, schedule};
+use crate::queue::tests::builders::{number, registration, tags, worker};
+use crate::queue::tests::rig::NONE;
+use crate::queue::tests::scheduler::fleet::{Fleet, Host, host, in_group, owned_by, sized_options};
+
+fn gpus(count: u64) -> Options {
+    sized_options(1, &[("gpu", count)])
+}
+
+fn lab(slots: u32, gpus: u64) -> Fleet {
+    let mut fleet = Fleet::with_round_trips().at_newest_level();
+    fleet.register("w", &Host { tags: &["a", "b"], ..host(slots, &[("gpu", gpus), ("mem", 999)]) });
+    fleet
+}
+
+/// Returns the number of the last job.
+fn submit(fleet: &mut Fleet, owner: &str, count: usize, options: Options) -> u64 {
+    fleet.submit_all(std::iter::repeat_n(("q".to_owned(), owned_by(owner, options)), count))
+}
+
+/// Returns a group's running jobs, oldest first. The name "" selects the jobs without a group.
+fn running(fleet: &Fleet, group: &str) -> Vec<u64> {
+    let jobs = fleet.rig.machine.jobs.values().filter(|job| job.status == Status::Running);
+    jobs.filter(|job| job.group().map_or("", |it| it.as_str()) == group)
+        .map(|job| number(job.id))
+        .collect()
+}
+
+/// Finishes a group's oldest running job, and returns the jobs that then start.
+fn finish_one(fleet: &mut Fleet, group: &str) -> Vec<u64> {
+    let job = running(fleet, group)[0];
+    fleet.finish(job);
+    fleet.start()
+}
+
+#[test]
+fn long_and_short_jobs_settle_at_two_each() {
+    let with_memory = |mib| sized_options(1, &[("gpu", 1), ("mem", mib)]);
+    let tagged = |tag| Options { tags: tags(&[tag]), ..gpus(1) };
+    let cases = [
+        (4, 4, Options::default(), Options::default()),
+        (16, 4, gpus(1), gpus(1)),
+        (16, 4, with_memory(64), with_memory(4)),
+        (16, 4, with_memory(64), gpus(1)),
+        (16, 4, tagged("a"), tagged("b")),
+        (16, 6, gpus(2), gpus(1)),
+        (16, 6, gpus(1), gpus(2)),
+    ];
+    for (case, (slots, devices, long, short)) in cases.into_iter().enumerate() {
+        let fleet = &mut lab(slots, devices);
+        submit(fleet, "long", 16, long);
+        fleet.start();
+        submit(fleet, "short", 16, short);
+        while running(fleet, "long").len() > 2 {
+            finish_one(fleet, "long");
+        }
+        for step in 1..12 {
+            finish_one(fleet, if step % 5 == 0 { "long" } else { "short" });
+            assert_eq!(
+                ["long", "short"].map(|it| running(fleet, it).len()),
+                [2, 2],
+                "case {case}, step {step}"
+            );
+        }
+    }
+}
+
+#[test]
+fn groups_without_owners_still_take_turns() {
+    let fleet = &mut lab(16, 4);
+    submit(fleet, "", 8, in_group("long", gpus(1)));
+    submit(fleet, "", 8, in_group("short", gpus(1)));
+    submit(fleet, "ann", 1, gpus(5));
+    assert_eq!(fleet.start(), [1, 9, 2, 10]);
+    assert_eq!([(); 3].map(|()| finish_one(fleet, "short")), [[3], [11], [4]]);
+}
+
+#[test]
+fn newcomer_gets_the_next_device_unless_a_priority_is_higher() {
+    let fleet = &mut lab(16, 4);
+    let waiting = submit(fleet, "ann", 8, gpus(1));
+    submit(fleet, "bob", 8, gpus(1));
+    fleet.start();
+    let new = submit(fleet, "eve", 1, gpus(1));
+    assert_eq!(
+        fleet.rig.reason(waiting, "fair_share"),
+        "Its owner 'ann' has 2 running jobs in this queue; 1 owner with fewer goes first."
+    );
+    let urgent = submit(fleet, "ann", 1, Options { priority: 9, ..gpus(1) });
+    assert_eq!(finish_one(fleet, "bob"), [urgent]);
+    assert_eq!(finish_one(fleet, "ann"), [new]);
+}
+
+#[test]
+fn job_that_needs_all_devices_starts_although_its_owner_is_busiest() {
+    for (other_jobs, ends_together) in [(0, false), (2, false), (6, false), (6, true)] {
+        let fleet = &mut lab(16, 4);
+        (0..other_jobs).for_each(|_| _ = submit(fleet, "ann", 1, Options::default()));
+        fleet.start();
+        submit(fleet, "bob", 12, gpus(1));
+        fleet.start();
+        let large = submit(fleet, "ann", 1, gpus(4));
+        for job in running(fleet, "bob") {
+            assert!(ends_together || fleet.start().is_empty());
+            fleet.finish(job);
+        }
+        assert_eq!(fleet.start(), [large], "{other_jobs} other jobs");
+    }
+}
+
+#[test]
+fn reservation_holds_while_the_other_owner_falls_to_zero() {
+    let fleet = &mut lab(16, 8);
+    let second = submit(fleet, "ann", 2, gpus(4));
+    submit(fleet, "bob", 12, gpus(1));
+    [1, 3, 4, 5, 6].into_iter().for_each(|job| assert!(fleet.rig.try_assign(job)));
+    (0..3).for_each(|_| assert_eq!(finish_one(fleet, "bob"), NONE));
+    assert_eq!(finish_one(fleet, "bob"), [second]);
+}
+
+#[test]
+fn unused_turn_of_a_busy_owner_starves_no_job_without_an_owner() {
+    let fleet = &mut lab(4, 4);
+    submit(fleet, "long", 8, Options::default());
+    fleet.start();
+    submit(fleet, "short", 4, Options::default());
+    submit(fleet, "", 4, Options::default());
+    let starts = ["long", "short", "", "short"].map(|group| finish_one(fleet, group));
+    assert_eq!(starts, [[9], [13], [10], [14]]);
+}
+
+#[test]
+fn proposed_and_stopping_attempts_count_for_their_owner() {
+    let fleet = &mut lab(8, 4);
+    submit(fleet, "ann", 2, Options::default());
+    fleet.start().into_iter().for_each(|job| _ = fleet.rig.cancel(job));
+    submit(fleet, "ann", 8, Options::default());
+    submit(fleet, "bob", 8, Options::default());
+    let (mut proposed, mut singly) = (Proposed::default(), Vec::new());
+    for _ in 0..6 {
+        let pairs = schedule(&fleet.rig.machine, &|_, _| true, &proposed, 1);
+        proposed.add(&pairs, &fleet.rig.machine);
+        singly.push(number(pairs[0].job));
+    }
+    assert_eq!(singly, [11, 12, 3, 13, 4, 14]);
+    assert_eq!(fleet.start(), singly);
+}
+
+#[test]
+fn device_has_a_holder_until_its_attempt_has_stopped() {
+    let fleet = &mut Fleet::with_round_trips().at_newest_level();
+    let resources = [("gpu".to_owned(), "2,9,10".parse().unwrap())].into_iter().collect();
+    let claim = ProcessClaim {
+        id: fleet.process,
+        kept: Vec::new(),
+        resources,
+        selection: Selection::default(),
+    };
+    fleet.rig.apply(Command::RegisterProcess(registration("w", 1, 4, Serves::Commands), claim));
+    submit(fleet, "ann", 1, gpus(2));
+    submit(fleet, "", 1, gpus(1));
+    fleet.start();
+    let holders = |fleet: &Fleet| -> Vec<String> {
+        let all = fleet.rig.machine.worker_resources(&worker("w")).unwrap().holders;
+        let each = all.iter().map(|it| {
+            let owner = it.owner.as_ref().map_or("-", |name| name.as_str());
+            format!("{} {} {owner}", it.device, number(it.job))
+        });
+        each.collect()
+    };
+    fleet.rig.cancel(1);
+    assert_eq!(holders(fleet), ["2 1 ann", "9 1 ann", "10 2 -"]);
+    fleet.finish(1);
+    assert_eq!(holders(fleet), ["10 2 -"]);
+}
