@@ -42,14 +42,15 @@
 //! `Memory` carries hints between rounds: the turns of overtaken jobs, reserved workers, and
 //! returns. It is not replicated.
 //!
-//! [`place`] is a shortcut for new jobs without options that would overtake no other. It chooses
-//! their workers before the submit is applied, so that both entries replicate together.
+//! [`place`] is a shortcut for new jobs that would overtake no other. It chooses their workers
+//! before the submit is applied, so that both entries replicate together.
 
 mod backlog;
 mod candidates;
 mod fair_share;
 mod last_slot;
 mod memory;
+mod neutral_options;
 mod open_line;
 mod points;
 mod proposed;
@@ -67,6 +68,7 @@ use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::skyline::Point;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
+use crate::queue::scheduler::neutral_options::are_neutral;
 use crate::queue::scheduler::round::Round;
 use crate::queue::scheduler::workers::Workers;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -158,8 +160,9 @@ pub(crate) fn reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, 
 }
 
 /// Chooses workers for jobs whose submit has not been applied yet. Returns `None` unless every job
-/// gets a worker. To avoid overtaking waiting jobs, the jobs must have no options, and their queues
-/// must have no rules or waiting jobs. They get only what reservations leave over.
+/// gets a worker. To avoid overtaking waiting jobs, the jobs must have no option that affects
+/// scheduling, and their queues must have no rules or waiting jobs. They get only what reservations
+/// leave over.
 #[must_use]
 pub fn place(
     machine: &Machine,
@@ -172,7 +175,16 @@ pub fn place(
 
 /// Returns `false` in the common cases in which [`place`] finds no workers.
 pub(crate) fn may_place(machine: &Machine, jobs: &[NewJob]) -> bool {
-    !machine.registry.offers().is_empty() && jobs.iter().all(|job| job.options.is_none())
+    // A round alternates between queues, so it would start their jobs in another order.
+    let is_neutral = |job: &NewJob| {
+        jobs.first().is_some_and(|first| first.queue == job.queue)
+            && job.options.as_deref().is_none_or(are_neutral)
+    };
+    !machine.registry.offers().is_empty() && (!have_options(jobs) || jobs.iter().all(is_neutral))
+}
+
+fn have_options(jobs: &[NewJob]) -> bool {
+    jobs.iter().any(|job| job.options.is_some())
 }
 
 /// Like [`place`], for a leader that remembers its earlier rounds.
@@ -215,7 +227,9 @@ pub(crate) fn place_with_history(
     }
     collections::sort_by(&mut demands, Ord::cmp);
     let has_sizes = !machine.indexes.sizes().is_empty();
-    let mut workers = if has_sizes && !is_planted(Bug::PlaceIgnoresReservation) {
+    // A slot may have become free for another queue since the last round.
+    let has_rivals = has_sizes || !machine.indexes.lines().is_empty() && have_options(jobs);
+    let mut workers = if has_rivals && !is_planted(Bug::PlaceIgnoresReservation) {
         let mut round = Round::new(machine, alive, proposed, memory, &demands);
         while let Some(choice) = round.next_choice() {
             if matches!(choice, Choice::Start(_)) {

@@ -7,6 +7,7 @@ mod fleet;
 mod group_properties;
 pub(super) mod groups;
 mod last_slot;
+mod placement;
 mod queues;
 mod resources;
 mod returns;
