@@ -127,6 +127,12 @@ impl Level {
     /// The level after that of version 0.5.0. `docs/levels.md` lists what it changes.
     pub(crate) const ARRAY_RESULTS: Self = Self(11);
 
+    /// Commands can have owners, arrays a limit, and groups exceptions from their queue's rules.
+    pub(crate) const OWNERS: Self = Self(11);
+
+    /// Jobs can sleep, and wait for signals.
+    pub(crate) const WAITS: Self = Self(11);
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::ARRAY_RESULTS;
 

@@ -95,6 +95,8 @@ pub enum Rejection {
     Cycle(JobId),
     /// This job is a command, and the caller's token allows no commands.
     Denied(JobId),
+    /// This job belongs to another owner.
+    OtherOwner(JobId),
 }
 
 /// The result of [`Stage`] and [`RunStaged`].

@@ -15,7 +15,7 @@ use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
-use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{NewJob, Serves, Status};
@@ -24,9 +24,10 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::QueueChange;
+use crate::jobs::signals::{NewSignal, Signal, SignalError, SignalReceipt, WaitRequest};
 use crate::msgpack::unpack::List;
 use crate::types::{
-    CronName, Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
+    CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
 };
 
 pub use crate::jobs::job::StatusUpdate;
@@ -186,6 +187,12 @@ commands! {
         RestartJob(ids: Vec<JobId>, ignores_after: bool) = 50,
         /// Changes the options of pending jobs, or with `for_retry` of failed and cancelled jobs.
         UpdateJobs(ids: Vec<JobId>, correction: Box<Correction>, for_retry: bool) = 51,
+        /// Returns the outcome of a running attempt's wait, or seals the attempt.
+        WaitForSignal(request: Box<WaitRequest>) = 52,
+        SendSignal(signal: Box<NewSignal>) = 53,
+        /// Sets whether the leader records the owners of new commands.
+        SetOwners(enabled: bool) = 54,
+        ChangeGroupException(queue: QueueName, group: GroupName, change: ExceptionChange) = 55,
     }
 }
 
@@ -214,6 +221,9 @@ impl Command {
             | Self::CloseBatch(_)
             | Self::StageJobs(_)
             | Self::RunStaged(_)
+            | Self::SendSignal(_)
+            | Self::SetOwners(_)
+            | Self::ChangeGroupException(..)
             | Self::ChangeKeys(_) => true,
             Self::SubmitJob(_)
             | Self::SubmitAtomic(_)
@@ -237,6 +247,7 @@ impl Command {
             | Self::ChangeClock(_)
             | Self::MoveCrons(_)
             | Self::WriteCheckpoints(_)
+            | Self::WaitForSignal(_)
             | Self::By(..) => false,
         }
     }
@@ -279,7 +290,10 @@ impl Command {
             | Self::WriteCheckpoints(_)
             | Self::RestartJob(..)
             | Self::ForgetWorker(_) => Level::RESILIENCE,
+            Self::UpdateJobs(_, correction, _) if correction.array_limit.is_some() => Level::OWNERS,
             Self::UpdateJobs(..) => Level::PLACEMENT,
+            Self::WaitForSignal(_) | Self::SendSignal(_) => Level::WAITS,
+            Self::SetOwners(_) | Self::ChangeGroupException(..) => Level::OWNERS,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -310,8 +324,24 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RunNow(ids) => ids,
+            Self::SendSignal(signal) => std::slice::from_ref(&signal.job),
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
             _ => &[],
+        }
+    }
+
+    /// Returns [`Command::changed_jobs`], if each of those jobs has its own result.
+    #[cfg(feature = "server")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other commands are denied as a whole")]
+    pub(crate) fn changed_job_list_mut(&mut self) -> Option<&mut Vec<JobId>> {
+        match self {
+            Self::CancelJob(ids)
+            | Self::RetryJob(ids)
+            | Self::RetryJobIgnoringAfter(ids)
+            | Self::RestartJob(ids, _)
+            | Self::UpdateJobs(ids, ..)
+            | Self::RunNow(ids) => Some(ids),
+            _ => None,
         }
     }
 
@@ -362,6 +392,12 @@ impl Command {
                 }
             }
             Self::NoteAttempt(note) => note.job.to_string(),
+            Self::WaitForSignal(it) => format!("{}: {}", it.job, it.name),
+            Self::SendSignal(it) => format!("{}: {}", it.job, it.name),
+            Self::SetOwners(enabled) => if *enabled { "on" } else { "off" }.into(),
+            Self::ChangeGroupException(queue, group, change) => {
+                format!("{queue}, group {group}: {}", change.in_words())
+            }
             Self::StageJobs(part) => {
                 format!("{:?}: {}", part.action, describe_list(&part.ids, |id| id))
             }
@@ -578,6 +614,15 @@ pub enum Outcome {
     Checkpoints(Vec<CheckpointOutcome>),
     /// Nothing changed, because this job is a command and the caller's token allows no commands.
     CommandDenied(JobId),
+    /// Nothing changed, because this job belongs to another owner.
+    OtherOwner(JobId),
+    /// The jobs at these positions belong to other owners. `rest` is the outcome of the others.
+    PartlyDenied {
+        denied: Vec<(usize, JobId)>,
+        rest: Box<Self>,
+    },
+    WaitState(Result<Box<Signal>, SignalError>),
+    SignalSent(Result<SignalReceipt, SignalError>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -737,6 +782,8 @@ pub enum Untied {
     HolderNotTied(JobId),
     /// The job to replace is a command, and the caller's token allows no commands.
     HolderIsCommand(JobId),
+    /// The job with this id or unique key, or the batch's callback, belongs to another owner.
+    OtherOwner(JobId),
 }
 
 /// The result of an atomic submit. `Ok` tells whether each job is new. `Err` gives the reason for

@@ -13,7 +13,7 @@ use crate::jobs::lease::Lease;
 use crate::jobs::output_path;
 use crate::jobs::resources::Needs;
 use crate::msgpack::MAP_ENTRIES_MAX;
-use crate::types::Level;
+use crate::types::{GroupName, Level};
 
 pub use crate::compat::assignment::JobDetails;
 
@@ -58,6 +58,9 @@ const VARIABLE_BYTES: usize = 128;
 
 /// The overhead of an output path in bytes.
 const PATH_BYTES: usize = 96;
+
+/// The overhead of an owner in bytes, including the job's entry in its group's index.
+const OWNER_BYTES: usize = 64;
 
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;
@@ -223,6 +226,17 @@ setup! {
     #[cfg_attr(feature = "server", schemars(skip))]
     lease_min_ms: Option<u64> = None,
         payloads: true, cluster: true, level: ELEMENTS;
+    /// At most this many of an array's elements run at once. Requires level 11.
+    array_limit: Option<u32> = None,
+        payloads: true, cluster: true, level: OWNERS;
+    /// Who submitted the command. The leader sets this, unless an admin has. Requires level 11.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    owner: Option<GroupName> = None,
+        payloads: false, cluster: true, level: OWNERS;
+    /// The owner is the admin who submitted the command, so no worker runs it as that account.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    owner_is_admin: bool = false,
+        payloads: false, cluster: true, level: OWNERS;
 }
 
 impl Setup {
@@ -251,6 +265,9 @@ impl Setup {
     #[must_use]
     pub fn payload_fault(&self) -> Option<String> {
         (*self != self.for_payload()).then(|| {
+            if self.owner.is_some() {
+                return "only a command can have an owner: omit the option".into();
+            }
             if self.output_paths().next().is_some() {
                 return "the options stdout and stderr are for commands only".into();
             }
@@ -323,13 +340,31 @@ impl Setup {
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
         let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
-        SETUP_BYTES + chdir + env + codes + stdin + paths + self.need.memory_bytes()
+        let owner = self.owner.as_ref().map_or(0, |name| OWNER_BYTES + name.as_str().len());
+        SETUP_BYTES + chdir + env + codes + stdin + paths + owner + self.need.memory_bytes()
     }
 
     /// Returns the name and the path of each stream that goes to a file.
     fn output_paths(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let paths = [("stdout", &self.stdout_path), ("stderr", &self.stderr_path)];
         paths.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)))
+    }
+
+    /// Returns whether an option is set that is not part of a job's identity.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_annotations(&self) -> bool {
+        self.lease_min_ms.is_some() || self.array_limit.is_some() || self.owner.is_some()
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn without_annotations(&self) -> Self {
+        Self {
+            lease_min_ms: None,
+            array_limit: None,
+            owner: None,
+            owner_is_admin: false,
+            ..self.clone()
+        }
     }
 
     /// Returns whether a worker below level 9 would ignore a part of this setup.

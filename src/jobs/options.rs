@@ -324,13 +324,14 @@ impl Options {
     }
 
     /// Returns whether any option is set that is not part of a job's identity: the metadata, the
-    /// cron, the order of the prerequisites, or the bound that `run` adds to the lease.
+    /// cron, the order of the prerequisites, the bound that `run` adds to the lease, an array's
+    /// limit, or the owner.
     #[cfg(feature = "server")]
     pub(crate) fn has_annotations(&self) -> bool {
         !self.meta.is_empty()
             || self.cron.is_some()
             || !self.after.order().is_empty()
-            || self.lease_min_ms().is_some()
+            || self.setup.as_deref().is_some_and(Setup::has_annotations)
     }
 
     #[cfg(feature = "server")]
@@ -342,8 +343,8 @@ impl Options {
     #[cfg(feature = "server")]
     pub(crate) fn without_annotations(&self) -> Self {
         let after = JobIds::new(self.after.as_slice().iter().copied());
-        let setup = match self.setup.as_deref().filter(|setup| setup.lease_min_ms.is_some()) {
-            Some(setup) => Setup { lease_min_ms: None, ..setup.clone() }.shared(),
+        let setup = match self.setup.as_deref().filter(|setup| setup.has_annotations()) {
+            Some(setup) => setup.without_annotations().shared(),
             None => self.setup.clone(),
         };
         Self { meta: Metadata::NONE, cron: None, after, setup, ..self.clone() }
@@ -392,6 +393,10 @@ impl Options {
     #[cfg(feature = "server")]
     pub(crate) fn size(&self) -> Size {
         self.setup.as_ref().map_or(Size::PLAIN, |it| Size::new(it.slots, it.need.clone()))
+    }
+
+    pub(crate) fn array_limit(&self) -> Option<u32> {
+        self.setup.as_ref()?.array_limit
     }
 
     pub(crate) fn is_at_most_once(&self) -> bool {
@@ -480,6 +485,9 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         array_size,
         array_digest: _,
         lease_min_ms: _,
+        array_limit,
+        owner: _,
+        owner_is_admin: _,
         job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
@@ -496,6 +504,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
         ("slots", slots.is_some(), slots.display_value()),
         ("array_size", array_size.is_some(), array_size.display_value()),
+        ("array_limit", array_limit.is_some(), array_limit.display_value()),
         ("need", !need.is_empty(), Shown::Text(need.as_str())),
         (
             "stdout_path",

@@ -129,7 +129,7 @@ fn output_from_replicated_state(
         status: job.status,
         attempt: past.map_or(job.attempt, |past| past.attempt),
         fence,
-        worker: fence.and_then(|fence| job.worker_under(fence)).cloned(),
+        worker: fence.and_then(|fence| job.worker_with_output_of(fence)).cloned(),
         from,
         bytes: Bytes::new(),
         running: false,

@@ -74,6 +74,8 @@ pub struct ReplyTo {
     pub corr: u32,
     /// The credential of the caller, if it can be revoked.
     credential: Option<TokenId>,
+    /// The name of the caller, if the request submits a command.
+    submitter: Option<Arc<str>>,
     /// The session does not own this guard, because a proposal stays pending after its client
     /// disconnects.
     proposal: Option<PendingProposal>,
@@ -127,12 +129,20 @@ impl ReplyTo {
 
     #[must_use]
     pub fn new(back: Arc<Back>, corr: u32) -> Self {
-        Self { back, corr, credential: None, proposal: None, memory: None }
+        Self { back, corr, credential: None, submitter: None, proposal: None, memory: None }
     }
 
     /// Sets the caller's credential, which the replica then checks.
     pub(super) fn with_credential(self, credential: Option<TokenId>) -> Self {
         Self { credential, ..self }
+    }
+
+    pub(super) fn with_submitter(self, submitter: Option<Arc<str>>) -> Self {
+        Self { submitter, ..self }
+    }
+
+    pub(crate) fn submitter(&self) -> Option<&str> {
+        self.submitter.as_deref()
     }
 
     /// Keeps a proposal pending until the response is sent.

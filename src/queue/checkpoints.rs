@@ -116,7 +116,12 @@ impl Job {
 
     /// Wraps some of the job's checkpoints for a response.
     pub(crate) fn to_listing(&self, checkpoints: Vec<Checkpoint>) -> Box<JobCheckpoints> {
-        Box::new(JobCheckpoints { id: self.id, queue: self.queue.clone(), checkpoints })
+        Box::new(JobCheckpoints {
+            id: self.id,
+            queue: self.queue.clone(),
+            checkpoints,
+            signals: Vec::new(),
+        })
     }
 
     pub(in crate::queue) fn put_checkpoint(&mut self, record: Record) {

@@ -366,7 +366,7 @@ impl Job {
 
     #[must_use]
     pub fn group(&self) -> Option<&GroupName> {
-        self.asked()?.group.as_ref()
+        self.asked()?.group_or_owner()
     }
 
     /// Returns a key that sorts by descending priority, then in commit order.
@@ -385,6 +385,11 @@ impl Job {
     /// ready line.
     #[must_use]
     pub fn is_held(&self) -> bool {
+        self.extra.is_some() && (self.has_start_condition() || self.awaits_array_place())
+    }
+
+    /// Returns whether anything other than its array's limit holds the job.
+    pub(crate) fn has_start_condition(&self) -> bool {
         let is_held = |extra: &Arc<Extra>| {
             extra.held_ms.is_some()
                 || extra.is_tied_up()
@@ -577,7 +582,7 @@ impl Job {
         resources: Resources,
     ) -> Attempt {
         let is_hidden = is_planted(Bug::AssignmentHidesSteps) && self.attempt == 1;
-        let has_checkpoints = self.has_checkpoints() && !is_hidden;
+        let has_checkpoints = (self.has_checkpoints() || self.has_signals()) && !is_hidden;
         let options = self.options();
         let details = match self.asked() {
             Some(_) => {
@@ -646,7 +651,7 @@ impl Job {
 pub fn weight(new: &NewJob) -> u64 {
     let key = new.options.as_deref().map_or(0, |it| unique_keys::weight_of_new(&new.queue, it));
     // The job may be the first of its group.
-    let group = new.options.as_ref().and_then(|it| it.group.as_ref());
+    let group = new.options.as_ref().and_then(|it| it.group_or_owner());
     let group = group.map_or(0, |name| GROUP_BYTES + name.as_str().len() as u64);
     JOB_OVERHEAD_BYTES
         + new.body.len() as u64

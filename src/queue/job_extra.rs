@@ -12,6 +12,7 @@ use crate::queue::checkpoints::Checkpoints;
 use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Fold};
 use crate::queue::kept_output::KeptOutput;
+use crate::queue::signals::Signals;
 use crate::types::{Fence, JobId, Millis, WorkerId};
 
 /// The accounting overhead of one entry in the dependency index.
@@ -70,6 +71,8 @@ pub struct Extra {
     pub usage: Box<[AttemptUsage]>,
     /// Never empty.
     pub checkpoints: Option<Arc<Checkpoints>>,
+    /// Never empty.
+    pub signals: Option<Arc<Signals>>,
     /// Set if a batch member or a purged prerequisite has changed since the job last started.
     pub has_stale_inputs: bool,
     /// The options as submitted, if an update has made `options` differ from them.
@@ -176,7 +179,8 @@ impl Extra {
         let output = self.output.as_ref().map_or(0, |output| output.accounted_bytes());
         let usage = self.usage.len() as u64 * USAGE_BYTES;
         let checkpoints = self.checkpoints.as_ref().map_or(0, |it| it.accounted_bytes());
-        let records = past + progress + output + usage + checkpoints;
+        let signals = self.signals.as_ref().map_or(0, |it| it.accounted_bytes());
+        let records = past + progress + output + usage + checkpoints + signals;
         EXTRA_BYTES + options + members + edges + constraints + records
     }
 
@@ -205,6 +209,7 @@ impl Extra {
             retained_for: None,
             usage,
             checkpoints: None,
+            signals: None,
             has_stale_inputs: false,
             submitted: None,
         } = self
@@ -233,6 +238,7 @@ impl Extra {
             retained_for,
             usage,
             checkpoints,
+            signals,
             has_stale_inputs,
             submitted,
         } = self;
@@ -281,6 +287,9 @@ impl Extra {
         if let Some(checkpoints) = checkpoints {
             fold.u8(b'k').id(&checkpoints.hash());
         }
+        if let Some(signals) = signals {
+            signals.add_to_digest(&mut fold);
+        }
         if *has_stale_inputs {
             fold.u8(b'I');
         }
@@ -311,6 +320,12 @@ pub(in crate::queue) fn hash_annotations(options: &Options, fold: &mut Fold) {
     }
     if let Some(lease_ms) = options.lease_min_ms() {
         fold.u8(b'l').u64(lease_ms);
+    }
+    if let Some(limit) = options.array_limit() {
+        fold.u8(b'%').u64(limit.into());
+    }
+    if let Some(owner) = options.owner() {
+        fold.u8(b'o').bytes(owner.as_str().as_bytes()).u8(options.owner_account().is_some().into());
     }
 }
 

@@ -237,7 +237,7 @@ impl Machine {
                     .find(|id| machine.is_command_denied_to_caller(**id))
                 {
                     Some(id) => Outcome::CommandDenied(*id),
-                    None => machine.execute(command, &mut events),
+                    None => machine.execute_for_permitted_jobs(command, &mut events),
                 }
             })
         } else {
@@ -249,6 +249,7 @@ impl Machine {
             self.process_notifications(&mut events);
         }
         self.record_cron_outcomes(&mut events);
+        self.balance_arrays();
         self.sweep_groups();
         self.enforce_retention(
             events.iter().filter(|it| matches!(it, Event::Ended { .. })).count(),
@@ -258,8 +259,8 @@ impl Machine {
         Applied { outcome, events, changes: self.take_changes() }
     }
 
-    /// Returns the jobs whose attempts asked for a free retry in the last command. Their changes
-    /// look like those of failed attempts. This is only for statistics.
+    /// Returns the jobs whose attempts asked for a free retry or a wait in the last command.
+    /// Their changes look like those of failed attempts. This is only for statistics.
     pub(crate) fn postponed_jobs(&self) -> &BTreeSet<JobId> {
         &self.postponed.0
     }
@@ -281,7 +282,11 @@ impl Machine {
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm per command")]
-    fn execute(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
+    pub(in crate::queue) fn execute(
+        &mut self,
+        command: &Command,
+        events: &mut Vec<Event>,
+    ) -> Outcome {
         match command {
             Command::SubmitJob(jobs) => {
                 self.changes.reserve(jobs.len());
@@ -370,6 +375,14 @@ impl Machine {
             ),
             Command::WriteCheckpoints(writes) => {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
+            }
+            Command::WaitForSignal(request) => {
+                Outcome::WaitState(self.wait_for_signal(request, events).map(Box::new))
+            }
+            Command::SendSignal(signal) => Outcome::SignalSent(self.send_signal(signal)),
+            Command::SetOwners(enabled) => Outcome::KeysChanged(self.set_owners(*enabled)),
+            Command::ChangeGroupException(queue, group, change) => {
+                Outcome::QueueChanged(self.change_group_exception(queue, group, *change))
             }
             Command::DropJob(ids) => {
                 Outcome::Purged(ids.iter().map(|id| self.purge_to_free_space(*id)).collect())

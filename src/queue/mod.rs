@@ -17,8 +17,8 @@
 //!                +---------- manual retry -----------------------------------+
 //! ```
 //!
-//! A *held* job waits for its start time, its backoff, other jobs or its unique key. A *ready* job
-//! waits only for a worker, or for the rules of its queue or group.
+//! A *held* job waits for its start time, its backoff, a signal, other jobs or its unique key. A
+//! *ready* job waits only for a worker, or for the rules of its queue or group.
 //!
 //! Each assignment has a *fence*, made of the entry's index and a position in the entry. Fences
 //! only grow, and a report counts only if it has the job's current fence.
@@ -70,10 +70,12 @@ pub mod job_extra;
 pub mod kept_output;
 pub mod machine;
 mod memo;
+mod owners;
 pub mod payload_store;
 pub mod query;
 pub mod queues;
 pub mod scheduler;
+pub(crate) mod signals;
 pub mod snapshot;
 #[cfg(test)]
 pub(crate) mod step_counter;

@@ -55,6 +55,7 @@ impl Job {
     /// Returns whether the job waits for the end of the delay after an attempt.
     pub(crate) fn is_backing_off(&self) -> bool {
         self.is_held()
+            && !self.is_suspended()
             && self.extra.as_deref().is_some_and(|extra| {
                 extra.held_ms.is_some()
                     && !extra.is_tied_up()

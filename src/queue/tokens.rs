@@ -96,6 +96,8 @@ pub struct Keys {
     is_required: bool,
     tokens: BTreeMap<TokenId, Token>,
     revocations: Revocations,
+    /// The switch for owners, or `None` if it has never been on.
+    owners: Option<bool>,
     /// The contribution to the digest.
     sum: u128,
     bytes: u64,
@@ -137,7 +139,7 @@ impl Keys {
                 fold.bytes(id.as_str().as_bytes());
             }
         }
-        Self { is_required, sum: fold.finish(), tokens, revocations, bytes }
+        Self { is_required, sum: fold.finish(), tokens, revocations, owners: None, bytes }
     }
 
     /// Returns whether a credential is known to be revoked.
@@ -168,7 +170,8 @@ impl Keys {
         if from < Level::ACCESS && to >= Level::ACCESS {
             revocations.is_complete = !self.is_required && self.tokens.is_empty();
         }
-        Self::new(self.is_required || is_founding, self.tokens.clone(), revocations)
+        let keys = Self::new(self.is_required || is_founding, self.tokens.clone(), revocations);
+        Self { owners: self.owners, ..keys }
     }
 
     /// Applies a change and returns the new token state. A rejection returns the outcome instead.
@@ -216,7 +219,21 @@ impl Keys {
         if level >= Level::ACCESS {
             revocations.add_tokens(removed);
         }
-        Ok(Self::new(is_required, tokens, revocations))
+        Ok(Self { owners: self.owners, ..Self::new(is_required, tokens, revocations) })
+    }
+
+    /// Returns whether new commands get an owner.
+    pub(crate) fn records_owners(&self) -> bool {
+        self.owners == Some(true)
+    }
+
+    /// Returns whether any job can have an owner.
+    pub(crate) fn has_recorded_owners(&self) -> bool {
+        self.owners.is_some()
+    }
+
+    pub(in crate::queue) fn set_owners(&mut self, enabled: bool) {
+        self.owners = Some(enabled);
     }
 
     /// Returns whether other users on a node's host need a token.
@@ -246,7 +263,8 @@ impl Keys {
     }
 
     pub(in crate::queue) fn digest_sum(&self) -> u128 {
-        self.sum
+        let owners = self.owners.map_or(0, |is_on| Fold::new(b'O').u8(is_on.into()).finish());
+        self.sum.wrapping_add(owners)
     }
 
     pub(in crate::queue) fn bytes(&self) -> u64 {

@@ -630,7 +630,7 @@ impl<W> Replica<W> {
                 let incarnation = stopping.map_or(incarnation, |attempt| attempt.incarnation);
                 if self.is_local_worker(&worker, incarnation) {
                     let waits_again =
-                        self.machine.job(job).is_some_and(|job| !job.status.is_final());
+                        self.machine.withdrawal_status(job, fence).is_some_and(|it| !it.is_final());
                     self.out.notices.push(Notice::End { incarnation, job, fence, waits_again });
                 }
             }

@@ -12,6 +12,7 @@ use crate::jobs::command::{
 use crate::jobs::cron::CRONS_MAX;
 use crate::jobs::job::Status;
 use crate::jobs::lease::ForgetOutcome;
+use crate::jobs::signals::SignalError;
 use crate::phrases::{
     HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
 };
@@ -61,6 +62,13 @@ pub(super) fn outcome_reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::KeysChanged(result) => token_change_reply(result),
         Outcome::Bulk(result) => bulk_state(result).map_or_else(Reply::Refused, Reply::BulkState),
         Outcome::CommandDenied(id) => Reply::Refused(command_denied_error(*id)),
+        Outcome::OtherOwner(id) => Reply::Refused(other_owner_error(*id)),
+        Outcome::PartlyDenied { denied, rest } => with_denied_jobs(outcome_reply(rest)?, denied),
+        Outcome::WaitState(Ok(signal)) => Reply::WaitState(signal.clone()),
+        Outcome::SignalSent(Ok(receipt)) => Reply::SignalSent(*receipt),
+        Outcome::WaitState(Err(error)) | Outcome::SignalSent(Err(error)) => {
+            Reply::Refused(signal_refusal(error))
+        }
         Outcome::Submitted(_)
         | Outcome::BatchClosed(_)
         | Outcome::SubmittedAtomic(_)
@@ -131,6 +139,13 @@ pub(super) fn dependency_rejection(why: Untied) -> Refusal {
              key"
         )),
         Untied::HolderIsCommand(holder) => command_denied_error(holder),
+        Untied::OtherOwner(other) => Refusal::new(
+            Code::PermissionDenied,
+            format!(
+                "this job's id, unique key or batch is that of job {other}, which belongs to \
+                 another owner: use one of your own"
+            ),
+        ),
         Untied::NotABatch(callback) => not_a_batch_error(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(
             "the batch of job {callback} has finished and accepts no more jobs; open a new batch"
@@ -144,6 +159,37 @@ pub(super) fn command_denied_error(id: JobId) -> Refusal {
          `raftq token add --commands`"
     );
     Refusal::new(Code::PermissionDenied, text)
+}
+
+fn other_owner_error(id: JobId) -> Refusal {
+    let text = format!("job {id} belongs to another owner: ask that person or an admin");
+    Refusal::new(Code::PermissionDenied, text)
+}
+
+/// Inserts the results of other owners' jobs at their positions in the request, which ascend.
+fn with_denied_jobs(mut reply: Reply, denied: &[(usize, JobId)]) -> Reply {
+    for &(at, id) in denied {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "no other request is denied in part")]
+        match &mut reply {
+            Reply::Cancelled(results) => results.insert(at, Err(other_owner_error(id))),
+            Reply::Retried(results) => results.insert(at, Err(other_owner_error(id))),
+            _ => unreachable!("the response has no result for each job"),
+        }
+    }
+    reply
+}
+
+fn signal_refusal(error: &SignalError) -> Refusal {
+    match error {
+        SignalError::NotFound => Refusal::not_found("no such job (any more)"),
+        SignalError::StaleFence => {
+            Refusal::stale_fence("the attempt was withdrawn, so it cannot wait")
+        }
+        SignalError::Conflict(text) => Refusal::already_exists(text.clone()),
+        SignalError::Invalid(text) => Refusal::invalid(text.clone()),
+        SignalError::Rejected(text) => Refusal::failed_precondition(text.clone()),
+        SignalError::Exhausted => queue_full_error(),
+    }
 }
 
 const OPEN_BATCH_HINT: &str = "create a batch with `raftq batch open` or the `hold` option";
@@ -342,6 +388,7 @@ fn bulk_job_result(action: Action, why: Rejection) -> Result<(), Refusal> {
     match why {
         Rejection::NotFound => retry_result(&RetryOutcome::NotFound),
         Rejection::Denied(id) => Err(command_denied_error(id)),
+        Rejection::OtherOwner(id) => Err(other_owner_error(id)),
         Rejection::Taken(other) => retry_result(&RetryOutcome::Taken(other)),
         Rejection::Cycle(other) => retry_result(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {

@@ -6,6 +6,7 @@ use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
+use crate::jobs::signals::NewSignal;
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::cycle_search_rejection;
 use crate::replica::core::Replica;
@@ -59,6 +60,22 @@ impl<W> Replica<W> {
                 self.propose_single(Command::NoteAttempt(note), waiter, arrived)
             }
             Request::WriteCheckpoint(write) => self.draft_checkpoint(*write, waiter, arrived),
+            Request::WaitForSignal(wait) => {
+                self.propose_single(Command::WaitForSignal(wait), waiter, arrived);
+            }
+            Request::SendSignal { id, name, value, json } => {
+                match NewSignal::new(id, &name, value, json) {
+                    Ok(it) => self.propose_single(Command::SendSignal(it.into()), waiter, arrived),
+                    Err(fault) => self.reject(waiter, Refusal::invalid(fault)),
+                }
+            }
+            Request::SetOwners { enabled } => {
+                self.propose_single(Command::SetOwners(enabled), waiter, arrived);
+            }
+            Request::ChangeGroupException { queue, group, change } => {
+                let command = Command::ChangeGroupException(queue, group, change);
+                self.propose_single(command, waiter, arrived);
+            }
             Request::RunNow { ids } => self.propose_single(Command::RunNow(ids), waiter, arrived),
             Request::ChangeGroupRules { queue, change } => {
                 self.propose_single(Command::ChangeGroupRules(queue, change), waiter, arrived);
@@ -129,6 +146,8 @@ impl<W> Replica<W> {
             | Request::WhyJob { .. }
             | Request::ReadInputs(_)
             | Request::ListTokens
+            | Request::GetOwners
+            | Request::ListOwnedJobs { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

@@ -385,5 +385,5 @@ fn withdrawn_attempts(
 }
 
 fn withdrawal(machine: &Machine, &(job, fence): &(JobId, Fence)) -> Withdrawn {
-    Withdrawn { fence, status: machine.job(job).map(|job| job.status) }
+    Withdrawn { fence, status: machine.withdrawal_status(job, fence) }
 }

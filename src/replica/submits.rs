@@ -25,10 +25,11 @@ impl<W> Replica<W> {
 
     /// Checks whether a job can be proposed. A job that passes uses up some of this turn's
     /// capacity. `is_short` says whether memory or disk space is low, which no proposal changes.
-    fn admit_job(&mut self, job: &NewJob, is_short: bool) -> Result<(), Refusal> {
+    fn admit_job(&mut self, job: &mut NewJob, waiter: &W, is_short: bool) -> Result<(), Refusal> {
         if let Some(fault) = job.fault() {
             return Err(Refusal::invalid(fault));
         }
+        self.record_owner(job, waiter)?;
         if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
@@ -51,9 +52,9 @@ impl<W> Replica<W> {
         self.submit_one(job, waiter, arrived, self.capacity_rejection().is_some());
     }
 
-    fn submit_one(&mut self, job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
+    fn submit_one(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        match self.admit_job(&job, is_short) {
+        match self.admit_job(&mut job, &waiter, is_short) {
             Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.reject(waiter, refusal),
         }
@@ -66,9 +67,9 @@ impl<W> Replica<W> {
         refused.reserve_exact(accepted.len());
         let mut rejected = RejectedGroups::<Refusal>::new();
         let is_short = self.capacity_rejection().is_some();
-        accepted.retain(|job| {
+        accepted.retain_mut(|job| {
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
-            let refusal = earlier.or_else(|| self.admit_job(job, is_short).err());
+            let refusal = earlier.or_else(|| self.admit_job(job, &waiter, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
                 rejected.insert(job, refusal);
             }
@@ -83,13 +84,16 @@ impl<W> Replica<W> {
     }
 
     /// Proposes an atomic submit in its own entry. The jobs are accepted or rejected together.
-    pub(super) fn submit_atomic(&mut self, jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
+    pub(super) fn submit_atomic(&mut self, mut jobs: Vec<NewJob>, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
         if ids.is_empty() {
             return self.respond(waiter, Reply::SubmittedBatch(Vec::new()));
         }
-        match self.admit_atomic_submit(&jobs, &ids) {
+        let recorded = jobs.iter_mut().zip(0..).try_for_each(|(job, at)| {
+            self.record_owner(job, &waiter).map_err(|refusal| Refusal { item: Some(at), ..refusal })
+        });
+        match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {
             Ok(()) => {
                 self.propose_after_drafts(
                     Command::SubmitAtomic(jobs),

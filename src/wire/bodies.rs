@@ -22,6 +22,7 @@ use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resources, Selection, Usage};
+use crate::jobs::signals::WaitRequest;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
@@ -74,7 +75,11 @@ impl Request {
 
     fn write(&self, out: &mut BytesMut) {
         match self {
-            Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
+            Self::Ping
+            | Self::ListWorkers
+            | Self::ListTokens
+            | Self::GetOwners
+            | Self::GetLimits => {}
             Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
             Self::ExtendAttempt(extension) => named::append(extension, out),
             Self::RetryJobs { ids } => {
@@ -120,6 +125,7 @@ impl Request {
                 named::append(&UpdatesBody { updates }, out);
             }
             Self::WriteCheckpoint(write) => named::append(write, out),
+            Self::WaitForSignal(wait) => named::append(wait, out),
             Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
             Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
@@ -191,6 +197,8 @@ impl Request {
             kind::CHANGE_LIMITS => read_change_limits(name, body),
             kind::LIST_QUEUES => read_list_queues(name, body),
             kind::WRITE_CHECKPOINT => read_write_checkpoint(name, body),
+            kind::WAIT_FOR_SIGNAL => read_wait_for_signal(name, body),
+            kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
             kind::NOTE_ATTEMPT => read_note_attempt(name, body),
             kind::ADD_CRON => read_add_cron(name, body),
             kind::LIST_CRONS => read_list_crons(name, body),
@@ -323,6 +331,12 @@ fn read_write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, Wir
     let write: CheckpointWrite = named::decode(name, body)?;
     reject_if_invalid(name, write.validation_error())?;
     Ok(Request::WriteCheckpoint(Box::new(write)))
+}
+
+fn read_wait_for_signal(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let wait: WaitRequest = named::decode(name, body)?;
+    reject_if_invalid(name, wait.validation_error())?;
+    Ok(Request::WaitForSignal(Box::new(wait)))
 }
 
 fn read_note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

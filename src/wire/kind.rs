@@ -192,6 +192,18 @@ kinds! {
     GET_WORKFLOW = 0x69 in crate,
     /// Changes the options of existing jobs.
     UPDATE_JOBS = 0x6a in crate,
+    /// Asks for the outcome of a running attempt's wait or sleep.
+    WAIT_FOR_SIGNAL = 0x6b in crate,
+    /// Sends a signal to a job.
+    SEND_SIGNAL = 0x6c in crate,
+    /// Sets whether new commands get an owner.
+    SET_OWNERS = 0x6d in crate,
+    /// Reads the switch for owners, and the caller's name.
+    GET_OWNERS = 0x6e in crate,
+    /// Reads a page of one owner's jobs.
+    LIST_OWNED_JOBS = 0x6f in crate,
+    /// Gives one group its own limit or rate.
+    CHANGE_GROUP_EXCEPTION = 0x70 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -291,6 +303,12 @@ kinds! {
     CHECKPOINTS = 0xe6 in crate,
     /// The response to `GET_WORKFLOW`.
     WORKFLOW = 0xe9 in crate,
+    /// The response to `WAIT_FOR_SIGNAL`.
+    WAIT_STATE = 0xeb in crate,
+    /// The response to `SEND_SIGNAL`.
+    SIGNAL_SENT = 0xec in crate,
+    /// The response to `GET_OWNERS`.
+    OWNERS = 0xee in crate,
 }
 
 /// Set in the kind of every response.

@@ -18,9 +18,11 @@ use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
+use crate::jobs::owners::OwnerSettings;
 use crate::jobs::queue_rules::{Rate, Retain};
 use crate::jobs::reason::{DetailedExplanation, Explanation};
 use crate::jobs::resources::{JobUsage, WorkerResources};
+use crate::jobs::signals::{Signal, SignalReceipt};
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
@@ -165,6 +167,9 @@ pub enum Reply {
     OutputWanted(OutputWanted),
     Usage(Box<JobUsage>),
     Checkpoints(Box<JobCheckpoints>),
+    WaitState(Box<Signal>),
+    SignalSent(SignalReceipt),
+    Owners(OwnerSettings),
     Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),

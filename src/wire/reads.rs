@@ -20,6 +20,7 @@ pub fn is_read(kind: u8) -> bool {
         kind,
         kind::GET_JOB
             | kind::LIST_JOBS
+            | kind::LIST_OWNED_JOBS
             | kind::LIST_WORKERS
             | kind::LIST_QUEUES
             | kind::LIST_GROUPS

@@ -13,6 +13,7 @@ use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::{Assignment, JobView, Status};
 use crate::jobs::resources::{JobUsage, WorkerResources};
+use crate::jobs::signals::Signal;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
@@ -94,6 +95,9 @@ impl Reply {
             Self::OutputWanted(_) => kind::OUTPUT_WANTED,
             Self::Usage(_) => kind::USAGE,
             Self::Checkpoints(_) => kind::CHECKPOINTS,
+            Self::WaitState(_) => kind::WAIT_STATE,
+            Self::SignalSent(_) => kind::SIGNAL_SENT,
+            Self::Owners(_) => kind::OWNERS,
             Self::Workflow(_) => kind::WORKFLOW,
             Self::Resources(_) => kind::RESOURCES,
             Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
@@ -177,9 +181,10 @@ impl Reply {
                 results.len().saturating_mul(RESULT_BYTES)
             }
             Self::Queues { queues, .. } => queues.len().saturating_mul(ITEM_OVERHEAD_BYTES),
-            Self::Groups(queues) => {
-                queues.iter().map(|it| (1 + it.busiest.len()) * ITEM_OVERHEAD_BYTES).sum()
-            }
+            Self::Groups(queues) => queues
+                .iter()
+                .map(|it| (1 + it.busiest.len() + it.exceptions.len()) * ITEM_OVERHEAD_BYTES)
+                .sum(),
             Self::Watched(watched) => watched.events.len().saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::BulkState(state) => (1 + state.refused.len()).saturating_mul(RESULT_BYTES),
             Self::Cancelled(results) => results.len().saturating_mul(RESULT_BYTES),
@@ -197,7 +202,11 @@ impl Reply {
             Self::ExplainedInDetail(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
-            Self::Checkpoints(it) => checkpoints_bytes_max(&it.checkpoints),
+            Self::Checkpoints(it) => {
+                checkpoints_bytes_max(&it.checkpoints)
+                    + it.signals.iter().map(signal_bytes_max).sum::<usize>()
+            }
+            Self::WaitState(signal) => signal_bytes_max(signal),
             Self::Workflow(it) => {
                 let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
                 let ids = ids + it.stale_inputs.len();
@@ -207,7 +216,7 @@ impl Reply {
             Self::Resources(workers) => workers
                 .iter()
                 .map(|it| {
-                    ITEM_OVERHEAD_BYTES
+                    (1 + it.holders.len()) * ITEM_OVERHEAD_BYTES
                         + 2 * it.offered.memory_bytes()
                         + it.selection().memory_bytes()
                 })
@@ -376,6 +385,9 @@ impl Reply {
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
             kind::OUTPUT_WANTED => named::decode(name, body).map(Self::OutputWanted),
             kind::CHECKPOINTS => named::decode(name, body).map(Self::Checkpoints),
+            kind::WAIT_STATE => named::decode(name, body).map(Self::WaitState),
+            kind::SIGNAL_SENT => named::decode(name, body).map(Self::SignalSent),
+            kind::OWNERS => named::decode(name, body).map(Self::Owners),
             kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
@@ -491,6 +503,9 @@ impl Reply {
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
             Self::Checkpoints(listing) => named::encode(listing),
+            Self::WaitState(signal) => named::encode(signal),
+            Self::SignalSent(receipt) => named::encode(receipt),
+            Self::Owners(settings) => named::encode(settings),
             Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
@@ -556,15 +571,21 @@ struct RecordBody {
     checkpoints: Vec<Checkpoint>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stale_inputs: bool,
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    signals: Vec<Signal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    wait: Option<Signal>,
 }
 
 fn encode_record(record: &JobRecord) -> Bytes {
-    let JobRecord { job, lease, usage, checkpoints, stale_inputs } = record;
+    let JobRecord { job, lease, usage, checkpoints, stale_inputs, signals, wait } = record;
     let added = RecordBody {
         lease: *lease,
         usage: usage.clone(),
         checkpoints: checkpoints.clone(),
         stale_inputs: *stale_inputs,
+        signals: signals.clone(),
+        wait: wait.clone(),
     };
     let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
     reads::merge_encoded_maps(&named::encode(job), &named::encode(&added), &mut body);
@@ -574,13 +595,15 @@ fn encode_record(record: &JobRecord) -> Bytes {
 fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
     let job: Box<JobView> = named::decode(name, body)?;
     Ok(match named::decode::<RecordKey>(name, body)?.record {
-        Some(RecordBody { lease, usage, checkpoints, stale_inputs }) => {
+        Some(RecordBody { lease, usage, checkpoints, stale_inputs, signals, wait }) => {
             Reply::JobRecord(Box::new(JobRecord {
                 job: *job,
                 lease,
                 usage,
                 checkpoints,
                 stale_inputs,
+                signals,
+                wait,
             }))
         }
         None => Reply::Job(job),
@@ -639,7 +662,12 @@ fn job_bytes_max(job: &JobView) -> usize {
 
 fn record_bytes_max(record: &JobRecord) -> usize {
     let usage = record.usage.as_ref().map_or(0, usage_bytes_max);
-    job_bytes_max(&record.job) + usage + checkpoints_bytes_max(&record.checkpoints)
+    let signals: usize = record.signals.iter().chain(&record.wait).map(signal_bytes_max).sum();
+    job_bytes_max(&record.job) + usage + checkpoints_bytes_max(&record.checkpoints) + signals
+}
+
+fn signal_bytes_max(signal: &Signal) -> usize {
+    ITEM_OVERHEAD_BYTES + signal.value.as_ref().map_or(0, Bytes::len)
 }
 
 fn usage_bytes_max(usage: &JobUsage) -> usize {
@@ -653,8 +681,8 @@ fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
 
 fn assignment_bytes_max(job: &Assignment) -> usize {
     let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
-    let group = job.details().group.as_ref().map_or(0, |_| GroupName::BYTES_MAX);
-    ITEM_OVERHEAD_BYTES + setup + group + body_bytes_max(&job.body)
+    let names = job.details().group.iter().chain(&job.details().run_as_owner).count();
+    ITEM_OVERHEAD_BYTES + setup + names * GroupName::BYTES_MAX + body_bytes_max(&job.body)
 }
 
 fn line_bytes_max(line: &LogLine) -> usize {

@@ -11,7 +11,7 @@ use crate::jobs::checkpoints::limits::name_error;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
+use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
@@ -22,6 +22,7 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, Retain};
 use crate::jobs::resources::Needs;
+use crate::jobs::signals::{WaitRequest, invalid_signal_error};
 use crate::msgpack::unpack::list;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
@@ -182,6 +183,10 @@ requests! {
         NoteAttempt(AttemptNote),
         /// Saves or claims a running attempt's checkpoint: `Reply::Checkpoints`. Leader only.
         WriteCheckpoint(Box<CheckpointWrite>),
+        /// Asks for the outcome of a running attempt's wait: `Reply::WaitState`. Leader only.
+        WaitForSignal(Box<WaitRequest>),
+        /// Reads the switch for owners: `Reply::Owners`. Linearizable on any node.
+        GetOwners,
         /// Requeues a worker's jobs: `Reply::Released`. Leader only.
         ReleaseJobs(Release),
         /// Reads one job: `Reply::Job`. Linearizable on any node.
@@ -254,7 +259,7 @@ requests! {
         ReadAt {
             consistency: Consistency,
             /// Always a [`Request::GetJob`], `GetJobRecord`, `ListJobs`, `ListJobsBySubmission`,
-            /// `ListWorkers`, `ListQueues`, `ListGroups` or `WhyJob`.
+            /// `ListOwnedJobs`, `ListWorkers`, `ListQueues`, `ListGroups` or `WhyJob`.
             read: Box<Self>,
         },
     }
@@ -493,6 +498,31 @@ requests! {
             #[serde(default)]
             for_retry: bool,
         } = UPDATE_JOBS,
+        /// Sends a signal to a job: `Reply::SignalSent`. Leader only.
+        SendSignal {
+            id: JobId,
+            name: String,
+            #[serde(default)]
+            value: Bytes,
+            /// The value is JSON, and not text.
+            #[serde(default)]
+            json: bool,
+        } = SEND_SIGNAL,
+        /// Sets whether new commands get an owner: `Reply::KeysChanged`. Leader only.
+        SetOwners { enabled: bool } = SET_OWNERS,
+        /// Like [`Request::ListJobsBySubmission`], for one owner. It has its own frame kind,
+        /// because an older node would ignore a new key, and list everybody's jobs.
+        ListOwnedJobs {
+            owner: GroupName,
+            #[serde(default)]
+            filter: Box<Filter>,
+        } = LIST_OWNED_JOBS,
+        /// Gives one group its own limit or rate: `Reply::QueueChanged`. Leader only.
+        ChangeGroupException {
+            queue: QueueName,
+            group: GroupName,
+            change: ExceptionChange,
+        } = CHANGE_GROUP_EXCEPTION,
     }
 }
 
@@ -561,12 +591,14 @@ impl Request {
             Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of").with_min_feature_level(Level::GROUPS) },
             // A repeat would be rejected if the update has let the job start.
             Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update").with_min_feature_level(Level::PLACEMENT) },
+            Self::SendSignal { .. } => const { &row((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to").with_min_feature_level(Level::WAITS) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
             Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge").with_min_feature_level(Level::RESILIENCE) },
             Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change").with_min_feature_level(Level::RESILIENCE) },
             Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "change the jobs").with_min_feature_level(Level::RESILIENCE) },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue") },
             Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::GROUPS) },
+            Self::ChangeGroupException { .. } => const { &row((k::CHANGE_GROUP_EXCEPTION, k::QUEUE_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the rules of queue").with_min_feature_level(Level::OWNERS) },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change worker") },
             // A repeat could end the lease of a worker that has returned and was lost again.
             Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, IS_WRITE | NOT_IDEMPOTENT | RECORDS_CALLER, "forget worker").with_min_feature_level(Level::RESILIENCE) },
@@ -578,6 +610,7 @@ impl Request {
             Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").with_min_feature_level(Level::RESILIENCE) },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
+            Self::ListOwnedJobs { .. } => const { &row((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs").with_min_feature_level(Level::OWNERS) },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
@@ -608,6 +641,7 @@ impl Request {
             Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of").with_min_feature_level(Level::GROUPS) },
             Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on").with_min_feature_level(Level::GROUPS) },
             Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of").with_min_feature_level(Level::RESILIENCE) },
+            Self::WaitForSignal(_) => const { &row((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of").with_min_feature_level(Level::WAITS) },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
             Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of").with_min_feature_level(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
@@ -616,6 +650,8 @@ impl Request {
             Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, STARTS_WORK, "check output files").with_min_feature_level(Level::RESILIENCE) },
             // Tokens.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "change the tokens") },
+            Self::SetOwners { .. } => const { &row((k::SET_OWNERS, k::KEYS_CHANGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "turn owners on or off").with_min_feature_level(Level::OWNERS) },
+            Self::GetOwners => const { &row((k::GET_OWNERS, k::OWNERS), Follower, Reads, Read, 0, "read the switch for owners").with_min_feature_level(Level::OWNERS) },
             Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").with_min_feature_level(Level::KEYS) },
             // Nodes.
             Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
@@ -677,6 +713,16 @@ impl Request {
             Self::ReadCheckpoints { name: wanted, .. } => {
                 reject_if_invalid(name, wanted.as_deref().and_then(name_error))?;
             }
+            Self::SendSignal { name: signal, value, .. } => {
+                reject_if_invalid(name, invalid_signal_error(signal, value.len()))?;
+            }
+            Self::ListOwnedJobs { filter, .. } => {
+                reject_if_invalid(name, filter.fault())?;
+                filter.limit = cap(filter.limit, LIST_JOBS_MAX);
+            }
+            Self::ChangeGroupException { change, .. } => {
+                reject_if_invalid(name, change.validation_error())?;
+            }
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => reject_if_invalid(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => reject_if_invalid(name, change.fault())?,
@@ -701,6 +747,7 @@ impl Request {
             | Self::GetWorkflow { .. }
             | Self::ListResources { .. }
             | Self::ReadFullOutput { .. }
+            | Self::SetOwners { .. }
             | Self::ChangeCron { .. } => {}
             // `wire/bodies.rs` limits the `custom` requests.
             Self::Ping
@@ -714,6 +761,8 @@ impl Request {
             | Self::BatchUpdateJobStatus(_)
             | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
+            | Self::WaitForSignal(_)
+            | Self::GetOwners
             | Self::WriteCheckpoint(_)
             | Self::ReleaseJobs(_)
             | Self::GetJob { .. }
@@ -770,6 +819,7 @@ impl Request {
                 }
             }
             Self::ChangeKeys(change) => change.level(),
+            Self::UpdateJobs { options, .. } if options.array_limit.is_some() => Level::OWNERS,
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::ReportAttempts(reports) => AttemptReport::required_level(reports),
             _ => self.call().level,
@@ -816,8 +866,24 @@ impl Request {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
             Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
+            Self::WaitForSignal(wait) => Some((wait.job, wait.fence)),
             _ => None,
         }
+    }
+
+    /// Returns the jobs that this request submits.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only submits carry new jobs")]
+    pub(crate) fn new_jobs(&self) -> &[NewJob] {
+        match self.plain() {
+            Self::SubmitJob(job) => std::slice::from_ref(job),
+            Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => jobs,
+            _ => &[],
+        }
+    }
+
+    /// Returns whether this request submits a command, whose owner the leader may record.
+    pub(crate) fn submits_command(&self) -> bool {
+        self.new_jobs().iter().any(|job| matches!(job.body, Body::Command(_)))
     }
 
     /// Returns the registration, if this request registers a worker.
@@ -876,6 +942,7 @@ impl Request {
             | Self::ReadCheckpoints { id, .. }
             | Self::ReadFullOutput { id, .. }
             | Self::CloseBatch { id }
+            | Self::SendSignal { id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }
@@ -894,6 +961,7 @@ impl Request {
             Self::ExtendAttempt(extension) => vec![extension.job],
             Self::NoteAttempt(note) => vec![note.job],
             Self::WriteCheckpoint(write) => vec![write.job],
+            Self::WaitForSignal(wait) => vec![wait.job],
             Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {
@@ -934,6 +1002,10 @@ impl Request {
             | Self::ListCrons(_)
             | Self::ChangeKeys(_)
             | Self::RunStaged { .. }
+            | Self::SetOwners { .. }
+            | Self::GetOwners
+            | Self::ListOwnedJobs { .. }
+            | Self::ChangeGroupException { .. }
             | Self::ListTokens => Vec::new(),
         }
     }

@@ -105,6 +105,9 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 batch.is_some() && **filter == members,
             )
         }
+        Request::ListOwnedJobs { filter, .. } => {
+            authorize_job_listing(pass, filter.queue.as_ref(), false)
+        }
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
@@ -182,7 +185,8 @@ pub fn check_queue(pass: &Pass, queue: Option<&QueueName>) -> Result<(), Refusal
 pub fn signed(pass: &Pass, request: Request) -> Request {
     let request = attach_caller_if_needed(pass, request);
     let is_named = matches!(request, Request::By { .. });
-    if !is_named && request.is_change() && pass.token.is_some() {
+    let may_become_owner = !pass.name.is_empty() && request.submits_command();
+    if !is_named && (request.is_change() && pass.token.is_some() || may_become_owner) {
         return on_behalf_of(pass, request);
     }
     request
@@ -216,7 +220,11 @@ pub(crate) fn job_not_found(id: JobId) -> Refusal {
 
 /// Filters a response, so that it shows only the queues that `pass` allows.
 #[must_use]
-pub fn shown(pass: &Pass, reply: Reply) -> Reply {
+pub fn shown(pass: &Pass, mut reply: Reply) -> Reply {
+    // Only the node that admitted the caller knows who is reading.
+    if let Reply::Owners(it) = &mut reply {
+        (it.caller, it.is_admin) = (pass.name.to_string(), pass.role == Role::Admin);
+    }
     if !pass.is_bound() {
         return reply;
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::limits::{name_error, oversized_value_error};
+use crate::jobs::signals::Signal;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName};
 
@@ -63,6 +64,9 @@ pub struct JobCheckpoints {
     pub(crate) queue: QueueName,
     #[serde(deserialize_with = "list")]
     pub(crate) checkpoints: Vec<Checkpoint>,
+    /// Set only in a read of all checkpoints, so that replaying a wait needs no write.
+    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) signals: Vec<Signal>,
 }
 
 /// What a [`CheckpointWrite`] does.

@@ -130,6 +130,9 @@ impl NewCron {
             return Some("invalid time zone: use a name such as Europe/Berlin or UTC".into());
         }
         let options = self.options.as_deref().unwrap_or(Options::NONE);
+        if options.owner().is_some() {
+            return Some("a cron cannot have an owner: omit the option".into());
+        }
         if options.at_ms.is_some() {
             return Some("a cron job cannot have a start time: use a delay instead".into());
         }

@@ -126,10 +126,12 @@ details! {
     slots: Option<u32> = None, "Option::is_none";
     /// The resources that the attempt has received.
     resources: Resources = Resources::NONE, "Resources::is_empty";
-    /// The job has saved steps or cursors. Otherwise its worker need not read them.
+    /// The job has steps, cursors or waits. Otherwise its worker need not read them.
     has_checkpoints: bool = false, "std::ops::Not::not";
     /// The job has retries, and the cluster accepts a delay that uses one of them.
     counts_delays: bool = false, "std::ops::Not::not";
+    /// The account in which a worker with `--run-as-owner` runs the command.
+    run_as_owner: Option<GroupName> = None, "Option::is_none";
 }
 
 impl JobDetails {
@@ -154,6 +156,7 @@ impl JobDetails {
             resources: Resources::NONE,
             has_checkpoints: false,
             counts_delays: false,
+            run_as_owner: options.owner_account().cloned(),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::jobs::lease::LEASE_MS_MIN;
 #[cfg(feature = "server")]
 use crate::jobs::reason::JobReason;
 use crate::jobs::resources::JobUsage;
+use crate::jobs::signals::Signal;
 use crate::types::Millis;
 
 /// A job with its lease, usage and checkpoints. A new fact about a job belongs here, because
@@ -23,13 +24,25 @@ pub struct JobRecord {
     pub(crate) checkpoints: Vec<Checkpoint>,
     /// An input has run again since the job produced its result or checkpoints.
     pub(crate) stale_inputs: bool,
+    /// Read together with the checkpoints.
+    pub(crate) signals: Vec<Signal>,
+    /// The wait or sleep that holds the job.
+    pub(crate) wait: Option<Signal>,
 }
 
 #[cfg(feature = "server")]
 impl JobRecord {
     /// Creates a record that has only the job's view.
     pub(crate) fn from_view(job: JobView) -> Self {
-        Self { job, lease: None, usage: None, checkpoints: Vec::new(), stale_inputs: false }
+        Self {
+            job,
+            lease: None,
+            usage: None,
+            checkpoints: Vec::new(),
+            stale_inputs: false,
+            signals: Vec::new(),
+            wait: None,
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Authorizes a request before it reaches the Raft thread.
 
+use std::sync::Arc;
+
 use crate::jobs::access::{KeyChange, Pass, TokenId};
 use crate::replica::view::Answer;
 use crate::wire::message::{Refusal, Reply, Request};
@@ -13,6 +15,8 @@ pub(super) struct Authorized {
     pub(super) credential: Option<TokenId>,
     /// True if the caller sent the request directly. A forwarded request cannot be relayed again.
     pub(super) is_direct: bool,
+    /// The caller's name, if the request submits a command and does not name its caller.
+    pub(super) submitter: Option<Arc<str>>,
 }
 
 pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Refusal> {
@@ -33,12 +37,13 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
                     it with an admin token or another certificate";
         return Err(Refusal::failed_precondition(text));
     }
+    let submitter = request.submits_command().then(|| Arc::clone(&pass.name));
     if matches!(request, Request::SubmitJob(_)) {
-        return Ok(Authorized { request, credential, is_direct: true });
+        return Ok(Authorized { request, credential, is_direct: true, submitter });
     }
     let request = rights::attach_caller_if_needed(pass, request);
     let Request::By { by, request } = request else {
-        return Ok(Authorized { request, credential, is_direct: true });
+        return Ok(Authorized { request, credential, is_direct: true, submitter });
     };
     let is_direct = by.token == credential;
     // A forwarded submit can share a log entry with other submits, as a direct submit does.
@@ -47,9 +52,10 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
         && credential.is_none_or(is_node)
         && !by.token.is_some_and(is_node)
     {
-        return Ok(Authorized { request: *request, credential: by.token, is_direct });
+        let submitter = submitter.and(Some(by.name));
+        return Ok(Authorized { request: *request, credential: by.token, is_direct, submitter });
     }
-    Ok(Authorized { request: Request::By { by, request }, credential, is_direct })
+    Ok(Authorized { request: Request::By { by, request }, credential, is_direct, submitter: None })
 }
 
 /// Returns whether a response only reports the outcome of a write, and reveals no stored data.

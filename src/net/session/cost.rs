@@ -66,7 +66,9 @@ pub(super) fn job_count(request: &Request) -> u64 {
 pub(super) fn response_bytes_estimate(request: &Request) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
     let items = match request.plain() {
-        Request::ListJobs(filter) | Request::ListJobsBySubmission(filter) => {
+        Request::ListJobs(filter)
+        | Request::ListJobsBySubmission(filter)
+        | Request::ListOwnedJobs { filter, .. } => {
             usize::try_from(filter.limit).unwrap_or(usize::MAX)
         }
         Request::WaitJobs { ids, .. } => ids.len(),

@@ -523,7 +523,8 @@ impl Session {
         arrived: Ticks,
         epoch: Epoch,
     ) -> Result<(), Refusal> {
-        let Authorized { request, credential, is_direct } = authorize(&self.pass, request)?;
+        let Authorized { request, credential, is_direct, submitter } =
+            authorize(&self.pass, request)?;
         self.ctx.metrics().submits.add(job_count(&request));
         let (is_relayed, proposal) = match admission::admit(&request, view) {
             Ok(()) => (false, admission::reserve_proposal_slot(&request, &self.ctx.shared.inbox)?),
@@ -533,7 +534,8 @@ impl Session {
             Err(refusal) => return Err(refusal),
         };
         let reply = self.track_request(&request, frame, arrived)?;
-        let reply = reply.with_credential(credential).with_proposal(proposal);
+        let reply =
+            reply.with_credential(credential).with_submitter(submitter).with_proposal(proposal);
         if !is_relayed {
             self.dispatch(request, reply, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {

@@ -89,7 +89,8 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             // Another worker's job gets the same answer as a purged one, which reveals nothing.
             replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
                 attempts.retain(|(job, fence)| {
-                    machine.job(*job).and_then(|job| job.worker_under(*fence)) != Some(&worker)
+                    let job = machine.job(*job);
+                    job.and_then(|job| job.worker_with_output_of(*fence)) != Some(&worker)
                 });
                 Reply::UnusedOutputFiles(attempts)
             })

@@ -182,11 +182,12 @@ impl Machine {
             health.awaited.get_or_insert(AwaitedRun { job, since_ms: at, is_stalled: false });
         let waited_ms = at.since(awaited.since_ms);
         let is_overdue = waited_ms >= STALL_MS.saturating_add(options.delay_ms.unwrap_or(0));
-        // A job may regularly span several slots, and one that has a timeout fails by itself.
+        // A job may regularly span several slots, and a timeout or a wait ends by itself.
         let awaited_job = self.jobs.get(&awaited.job);
         let is_expected = waited_ms < health.usual_ms.saturating_mul(2)
             || awaited_job.is_some_and(|it| {
                 it.status == Status::Running && it.options().timeout_ms.is_some()
+                    || it.awaited_signal().is_some()
             });
         if awaited.is_stalled
             || is_expected

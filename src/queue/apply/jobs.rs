@@ -63,6 +63,9 @@ impl Machine {
         if let Some(fault) = new.fault() {
             return SubmitOutcome::Invalid(fault);
         }
+        if let Some(other) = self.other_owners_job_named_by(new) {
+            return SubmitOutcome::Untied(Untied::OtherOwner(other));
+        }
         // Older nodes sort the prerequisites, so their order is kept only from `Level::RESULTS` on.
         if self.level < Level::RESULTS
             && let Some(options) = new.options.as_ref().filter(|it| it.has_annotations())
@@ -145,6 +148,9 @@ impl Machine {
             extra: options.map(|options| Arc::new(self.build_job_extra(options, resolved))),
         };
         job.update_shared_line_flag(self.level);
+        if job.batch().is_some() {
+            self.hold_surplus_element(&mut job);
+        }
         if job.group().is_some() {
             self.dedupe_options_with_group(&mut job);
         }
@@ -270,6 +276,7 @@ impl Machine {
             && (!job.is_suspect() || self.indexes.suspects().on_worker(worker).is_none())
             && self.indexes.queue_with_rules(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && !self.is_blocked_by_bulk(&job.queue)
+            && self.array_admits(job)
             && self.group_admits(job);
         fits.then(|| Run {
             worker: worker.id.clone(),
@@ -291,6 +298,10 @@ impl Machine {
         // the attempt has stopped.
         self.finish_stopping_attempt(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
+        if job.is_sealed_report(update, next) {
+            self.apply_sealed_report(update);
+            return UpdateOutcome::Applied;
+        }
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;

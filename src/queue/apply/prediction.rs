@@ -20,6 +20,7 @@ impl Machine {
             predicted.apply_report(report, NextStep::Usual, &mut events);
         }
         predicted.process_notifications(&mut events);
+        predicted.balance_arrays();
         predicted
     }
 }

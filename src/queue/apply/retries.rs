@@ -372,6 +372,7 @@ impl Machine {
                 (extra.output, extra.retained_for) = (output, None);
             });
             job.modify_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
+            job.reopen_last_timeout();
         });
         self.mark_member_unfinished(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {

@@ -112,7 +112,9 @@ impl Machine {
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.
         self.mark_attempt_stopping(id);
-        self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
+        if !self.suspend_if_sealed(id) {
+            self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
+        }
         self.refresh_job_blocked_state(id);
     }
 

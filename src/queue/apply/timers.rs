@@ -19,6 +19,7 @@ impl Machine {
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
         if self.dependencies.is_due()
+            || !self.indexes.arrays().is_balanced()
             || self.has_inputs_to_release()
             || self.oldest_over_limits().is_some()
         {

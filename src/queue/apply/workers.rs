@@ -275,6 +275,10 @@ impl Machine {
     pub(super) fn requeue_lost(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawal_event(job));
+        if job.is_sealed() {
+            self.suspend_if_sealed(id);
+            return;
+        }
         let worker = job.worker().map_or("nobody", WorkerId::as_str);
         let (blame, fate, last) = match loss {
             Loss::Released { why } => return self.requeue_released(id, why, events),

@@ -63,6 +63,7 @@ pub struct Filter {
     /// A tag that the job requires.
     pub tag: Option<Tag>,
     pub group: Option<GroupName>,
+    pub owner: Option<GroupName>,
     /// The callback of the job's batch.
     pub batch: Option<JobId>,
     /// The cron that submitted the job.
@@ -95,6 +96,7 @@ impl Filter {
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
+            && self.owner.as_ref().is_none_or(|owner| job.owner() == Some(owner))
             && self
                 .cron
                 .as_ref()

@@ -16,6 +16,8 @@ impl Machine {
             usage: Some(self.job_usage(job)),
             checkpoints: job.checkpoints(),
             stale_inputs: self.has_stale_work(job),
+            signals: self.signals_of(job),
+            wait: self.open_wait(job),
         })
     }
 }

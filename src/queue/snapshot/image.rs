@@ -4,8 +4,9 @@
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
 //! revocations, stopping attempts, draining workers, kept outputs, retained jobs, checkpoints,
-//! groups, sweeps, the number of starts, turns, bulk operations, the calendar, offers and grants of
-//! resources, and a trailer with the counts and the digest. Each kind is sorted by key.
+//! signals, groups, sweeps, the number of starts, turns, bulk operations, the calendar, offers and
+//! grants of resources, the switch for owners, and a trailer with the counts and the digest.
+//! Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -125,6 +126,12 @@ pub(in crate::queue) const CALENDAR: u8 = 21;
 pub(in crate::queue) const RESOURCES: u8 = 22;
 /// Checkpoints as (job, record), from [`Level::RESILIENCE`] on.
 pub(in crate::queue) const CHECKPOINTS: u8 = 23;
+/// The waits and signals of jobs, from [`Level::WAITS`] on.
+pub(in crate::queue) const SIGNALS: u8 = 24;
+/// The switch for owners, if it has ever been on.
+pub(in crate::queue) const OWNERS: u8 = 25;
+/// The rules that single groups override, from level 11 on.
+pub(in crate::queue) const EXCEPTIONS: u8 = 26;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -495,6 +502,7 @@ impl Machine {
             .chain(self.output_parts())
             .chain(chunked_parts(RETAINED, self.indexes.results().retained()))
             .chain(self.checkpoint_parts())
+            .chain(self.signal_parts())
             .chain(self.group_parts())
             .chain(chunked_parts(BULK, self.bulk.records()))
             .chain(
@@ -502,6 +510,8 @@ impl Machine {
                     .then(|| encode_part(CALENDAR, &self.calendar)),
             )
             .chain(parts_in_chunks_of(RESOURCES, GROUP_WORKERS, self.resource_records()))
+            .chain(keys.has_recorded_owners().then(|| encode_part(OWNERS, &keys.records_owners())))
+            .chain(chunked_parts(EXCEPTIONS, self.exception_records()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
     }
 
@@ -673,8 +683,14 @@ fn job_record<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
 /// Returns whether any field is set that [`ExtraRecord`] stores. The others have their own records.
 fn needs_extra_record(extra: &Extra) -> bool {
     extra.options.is_some()
-        || !Extra { output: None, retained_for: None, checkpoints: None, ..extra.clone() }
-            .is_empty()
+        || !Extra {
+            output: None,
+            retained_for: None,
+            checkpoints: None,
+            signals: None,
+            ..extra.clone()
+        }
+        .is_empty()
 }
 
 fn extra_record(extra: &Extra) -> ExtraRecord<'_> {

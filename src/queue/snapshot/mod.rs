@@ -10,3 +10,4 @@ mod resources;
 pub mod restore;
 mod restore_job;
 mod results;
+mod signals;

@@ -32,9 +32,10 @@ use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
-    FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES,
-    OUTPUTS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS,
-    TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
+    EXCEPTIONS, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord,
+    KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, SIGNALS,
+    STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord,
+    level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, check_consistent, decode_ending, inconsistency_error, is_issued_fence,
@@ -103,18 +104,23 @@ impl Restore {
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
             LEASES => (WORKERS, code),
-            OUTPUTS | RETAINED | CHECKPOINTS => (DRAINING, code),
+            OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last_code) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
-                 kept outputs, retained jobs, checkpoints, groups, sweeps, starts, turns, bulk \
-                 operations, calendar, resources, trailer",
+                 kept outputs, retained jobs, checkpoints, signals, groups, sweeps, starts, turns, bulk \
+                 operations, calendar, resources, owners, trailer",
             ));
         }
         self.last_code = code;
+        self.restore_record(code, file)
+    }
+
+    fn restore_record(&mut self, code: u8, file: &Placed<'_>) -> Result<(), ImageError> {
+        let record = file.bytes;
         match code {
             HEADER => self.restore_header(decode(record)?),
             QUEUES => {
@@ -174,6 +180,14 @@ impl Restore {
             CHECKPOINTS => {
                 let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
                 records.into_iter().try_for_each(|(id, it)| machine.restore_checkpoint(id, it))
+            }
+            SIGNALS => {
+                let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
+                records.into_iter().try_for_each(|it| machine.restore_signals(it))
+            }
+            OWNERS => self.restore_owners(decode(record)?),
+            EXCEPTIONS => {
+                machine_mut(&mut self.machine)?.restore_exceptions(decode::<List<_>>(record)?.0)
             }
             BULK => self.restore_bulk_operations(record),
             CALENDAR => self.restore_calendar(decode(record)?),
@@ -247,6 +261,15 @@ impl Restore {
             return Err(inconsistency_error("the calendar is invalid"));
         }
         machine.calendar = calendar;
+        Ok(())
+    }
+
+    fn restore_owners(&mut self, enabled: bool) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        if machine.level < Level::OWNERS {
+            return Err(inconsistency_error("owners need a higher feature level"));
+        }
+        Arc::make_mut(&mut machine.keys).set_owners(enabled);
         Ok(())
     }
 

@@ -32,6 +32,11 @@ pub(in crate::queue) fn check_consistent(machine: &Machine, job: &Job) -> Result
     if job.members().is_some() != job.options().hold {
         return Err("batch counts without the `hold` option, or `hold` without batch counts");
     }
+    if job.awaits_array_place()
+        && (job.status != Status::Pending || machine.level < Level::ARRAY_RESULTS)
+    {
+        return Err("an impossible wait for a place in its array");
+    }
     let has_run = matches!(job.status, Status::Running | Status::Completed);
     if has_run && extra.is_some_and(Extra::is_tied_up) {
         return Err("started although it is waiting for other jobs");
@@ -135,6 +140,7 @@ impl SharedNames for BTreeSet<WorkerId> {
             retained_for: None,
             usage: it.usage.as_deref().unwrap_or_default().into(),
             checkpoints: None,
+            signals: None,
             has_stale_inputs: it.has_stale_inputs.unwrap_or_default(),
             submitted: it.submitted.clone(),
         };

@@ -15,6 +15,7 @@ mod cron_alerts;
 mod crons;
 mod formats;
 mod jobs;
+mod owners;
 mod properties;
 mod reads;
 pub(super) mod rig;

@@ -11,7 +11,7 @@ use crate::jobs::access::{By, KeyChange, Right, Role, TokenId};
 use crate::jobs::command::{Command, StatusUpdate, Untied};
 use crate::jobs::job::NewJob;
 use crate::queue::index::workers::WorkerState;
-use crate::queue::tokens::Token;
+use crate::queue::tokens::{Keys, Token};
 use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
 use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied_error, dependency_rejection};
@@ -24,6 +24,8 @@ use crate::wire::message::{Code, Refusal, Request};
 pub(in crate::replica) struct Callers<W> {
     /// Returns the credential of a waiter's connection.
     credential_of: fn(&W) -> Option<TokenId>,
+    /// Returns the name of a waiter that submits a command.
+    submitter_of: fn(&W) -> Option<&str>,
     /// The caller of the request that is being processed.
     by: Option<By>,
     /// Set if the current request is a submit and its references to other jobs must be checked.
@@ -35,7 +37,13 @@ pub(in crate::replica) struct Callers<W> {
 
 impl<W> Default for Callers<W> {
     fn default() -> Self {
-        Self { credential_of: |_| None, by: None, checks_references: false, revoking: [].into() }
+        Self {
+            credential_of: |_| None,
+            submitter_of: |_| None,
+            by: None,
+            checks_references: false,
+            revoking: [].into(),
+        }
     }
 }
 
@@ -73,13 +81,17 @@ fn references(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
 }
 
 /// Returns whether a submit refers to or replaces jobs that `token` may have no access to.
-fn has_restricted_references(token: &Token, request: &Request) -> bool {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only submits carry new jobs")]
-    let jobs = match request {
-        Request::SubmitJob(job) => std::slice::from_ref(job),
-        Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => jobs,
-        _ => &[],
+fn has_restricted_references(keys: &Keys, token: &Token, request: &Request) -> bool {
+    let jobs = request.new_jobs();
+    let has_key_or_batch = |job: &NewJob| {
+        job.options.as_ref().is_some_and(|it| it.unique.is_some() || it.batch.is_some())
     };
+    if keys.has_recorded_owners()
+        && token.new.role != Role::Admin
+        && (request.submits_command() || jobs.iter().any(has_key_or_batch))
+    {
+        return true;
+    }
     let replaces = |job: &NewJob| job.options.as_ref().is_some_and(|options| options.replace);
     !token.new.queues.is_empty() && jobs.iter().flat_map(references).next().is_some()
         || !token.allows_commands() && jobs.iter().any(replaces)
@@ -90,6 +102,22 @@ impl<W> Replica<W> {
     /// that specify their caller are checked.
     pub(crate) fn set_credential_lookup(&mut self, credential_of: fn(&W) -> Option<TokenId>) {
         self.callers.credential_of = credential_of;
+    }
+
+    /// Sets the function that names a submitter who has no token.
+    pub(crate) fn set_submitter_lookup(&mut self, submitter_of: fn(&W) -> Option<&str>) {
+        self.callers.submitter_of = submitter_of;
+    }
+
+    /// Identifies the caller of the current request. A caller without a token is an admin.
+    pub(super) fn caller_name_and_admin_flag<'a>(&'a self, waiter: &'a W) -> (&'a str, bool) {
+        let by = self.callers.by.as_ref();
+        let id = by.map_or_else(|| self.callers.credential_of(waiter), |by| by.token);
+        if let Some(Token { new, .. }) = id.and_then(|id| self.machine.keys().get(&id)) {
+            return (&new.name, new.role == Role::Admin);
+        }
+        let name = by.map(|by| &*by.name).or_else(|| (self.callers.submitter_of)(waiter));
+        (name.unwrap_or_default(), !id.is_some_and(TokenId::is_token))
     }
 
     /// Processes a request if it is authorized. Both the connection and any caller specified in the
@@ -112,7 +140,8 @@ impl<W> Replica<W> {
             Err(refusal) => return self.reject(waiter, refusal),
         };
         let token = caller.or(connection).and_then(|id| self.machine.keys().get(&id));
-        let restricted = token.filter(|token| has_restricted_references(token, &request));
+        let restricted =
+            token.filter(|token| has_restricted_references(self.machine.keys(), token, &request));
         let Some(Token { new, .. }) = restricted else {
             self.callers.by = named.map(|by| By { token: caller.filter(|id| id.is_token()), ..by });
             self.handle_request(request, waiter, arrived);
@@ -347,6 +376,10 @@ impl<W> Replica<W> {
             Request::WriteCheckpoint(mut write) => {
                 write.fence = self.clear_fence_if_foreign(owner, write.job, write.fence)?;
                 Ok(Request::WriteCheckpoint(write))
+            }
+            Request::WaitForSignal(mut wait) => {
+                wait.fence = self.clear_fence_if_foreign(owner, wait.job, wait.fence)?;
+                Ok(Request::WaitForSignal(wait))
             }
             Request::ReadCheckpoints { id, fence: Some(fence), name } => {
                 let fence = Some(self.clear_fence_if_foreign(owner, id, fence)?);

@@ -2,3 +2,4 @@
 
 pub(crate) mod authentication;
 pub(super) mod authorization;
+mod owners;

@@ -83,6 +83,7 @@ impl Refills {
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
             Command::ReportAttempts(all) if all.iter().all(|it| it.next == NextStep::Usual) => {}
+            Command::WaitForSignal(wait) if !wait.stop => {}
             Command::By(_, command) => self.record_proposed(index, command),
             _ => self.reordered = index,
         }

@@ -1,10 +1,11 @@
 //! Builds responses from an image of the queue outside the Raft thread, and describes log entries.
 
-use crate::jobs::access::Pass;
+use crate::jobs::access::{Pass, Role};
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
+use crate::jobs::owners::OwnerSettings;
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::phrases::NEEDS_LEVEL;
@@ -55,6 +56,15 @@ pub(crate) fn respond_within_scope(
         Request::ListJobsBySubmission(filter) => {
             list_jobs(machine, &JobFilter { by_submission: true, ..job_filter(filter) })
         }
+        Request::ListOwnedJobs { owner, filter } => {
+            let owner = Some(owner.clone());
+            list_jobs(machine, &JobFilter { owner, by_submission: true, ..job_filter(filter) })
+        }
+        Request::GetOwners => Reply::Owners(OwnerSettings {
+            enabled: machine.keys().records_owners(),
+            caller: pass.map(|pass| pass.name.to_string()).unwrap_or_default(),
+            is_admin: pass.is_some_and(|pass| pass.role == Role::Admin),
+        }),
         Request::ReadInputs(read) => inputs_reply(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
@@ -107,9 +117,11 @@ pub(crate) fn respond_within_scope(
         },
         Request::GetJobRecord { id, checkpoints } => match job_record(machine, *id) {
             Ok(record) if *checkpoints => Reply::JobRecord(Box::new(record)),
-            Ok(record) => {
-                Reply::JobRecord(Box::new(JobRecord { checkpoints: Vec::new(), ..record }))
-            }
+            Ok(record) => Reply::JobRecord(Box::new(JobRecord {
+                checkpoints: Vec::new(),
+                signals: Vec::new(),
+                ..record
+            })),
             Err(refusal) => Reply::Refused(refusal),
         },
         Request::Reserve { worker, incarnation, after, max, .. } => {
@@ -186,7 +198,11 @@ fn checkpoints_reply(
 ) -> Result<Reply, Refusal> {
     let job = job_of_attempt(machine, id, fence)?;
     let named = |name| job.checkpoint(name).cloned().into_iter().collect();
-    Ok(Reply::Checkpoints(job.to_listing(name.map_or_else(|| job.checkpoints(), named))))
+    let mut listing = job.to_listing(name.map_or_else(|| job.checkpoints(), named));
+    if name.is_none() {
+        listing.signals = machine.signals_of(job);
+    }
+    Ok(Reply::Checkpoints(listing))
 }
 
 fn inputs_reply(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
@@ -304,6 +320,7 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         cron: filter.cron.clone(),
         meta: filter.meta.clone(),
         group: filter.group.clone(),
+        owner: None,
         text: filter.text.as_deref().map(Text::new),
         since: filter.since_ms,
         until: filter.until_ms,

@@ -159,7 +159,7 @@ impl<W> Replica<W> {
                     job.body.len() <= INLINE_BODY_BYTES_MAX
                         && job.body.here().is_some()
                         && job.on_disk_output_len() == 0
-                        && !(wants_record && job.has_checkpoints())
+                        && !(wants_record && (job.has_checkpoints() || job.has_signals()))
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
                     return self.respond_from_image(waiter, request);
@@ -187,6 +187,8 @@ impl<W> Replica<W> {
             | Request::ListGroups { .. }
             | Request::ListCrons(_)
             | Request::ListTokens
+            | Request::GetOwners
+            | Request::ListOwnedJobs { .. }
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }

@@ -8,6 +8,7 @@ mod inputs;
 mod inspection;
 mod leases;
 mod resources;
+mod sharing_and_waits;
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, TokenView};
@@ -212,6 +213,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(command_workers::samples());
     samples.extend(resources::samples());
     samples.extend(checkpoints::samples());
+    samples.extend(sharing_and_waits::samples());
     samples.extend(worker_controls());
     samples.extend(keys());
     samples.extend(peers());

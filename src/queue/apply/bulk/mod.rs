@@ -82,6 +82,10 @@ impl Machine {
                 operation.add(Record::Rejected((item, Rejection::Denied(id))));
                 continue;
             }
+            if self.belongs_to_other_owner(id) {
+                operation.add(Record::Rejected((item, Rejection::OtherOwner(id))));
+                continue;
+            }
             let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0
                 // An array can be cancelled only after its elements.
                 || action == Action::Cancel && job.is_array();

@@ -5,6 +5,7 @@ pub(super) mod stale_inputs;
 use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, kind_mismatch_error};
+use crate::jobs::job::Status;
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -27,6 +28,10 @@ impl Machine {
             && !is_planted(Bug::StaleAttemptSaves)
         {
             return CheckpointOutcome::NotRunning(Some(job.status));
+        }
+        // A sealed attempt may still save its running steps, but starts no other.
+        if write.operation == Operation::ClaimStep && job.wait_that_sealed(write.fence).is_some() {
+            return CheckpointOutcome::NotRunning(Some(Status::Pending));
         }
         if let Some(fault) = write.validation_error() {
             return CheckpointOutcome::Invalid(fault);
@@ -53,6 +58,7 @@ impl Machine {
                 self.change_job(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
+                        job.keep_last_timeout();
                         job.reset_attempt_count();
                     }
                 });
@@ -104,15 +110,17 @@ impl Machine {
     }
 
     pub(super) fn discard_checkpoints(&mut self, id: JobId) {
-        if self.jobs.get(&id).is_some_and(|job| job.checkpoint_records().is_some()) {
-            self.change_job(id, |job| job.with_extra(|extra| extra.checkpoints = None));
+        if self.jobs.get(&id).is_some_and(|job| job.has_checkpoints() || job.has_signals()) {
+            self.change_job(id, |job| {
+                job.with_extra(|it| (it.checkpoints, it.signals) = (None, None))
+            });
         }
     }
 }
 
 impl Job {
     /// Makes the running attempt count as the job's first, because the job has made progress.
-    fn reset_attempt_count(&mut self) {
+    pub(super) fn reset_attempt_count(&mut self) {
         let earlier = self.attempt.saturating_sub(1);
         self.with_extra(|extra| (extra.forgiven, extra.put_off) = (earlier, 0));
         self.modify_constraints(|it| it.timed_retries = 0);

@@ -86,6 +86,7 @@ fn correction() -> impl Strategy<Value = Correction> {
             tags: count.map(|count| tags(&["a", "b"][..count])),
             slots,
             need: gpus.map(|gpus| ("gpu".to_owned(), gpus)).into_iter().collect(),
+            array_limit: None,
         },
     )
 }

@@ -121,6 +121,9 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
             (setup.at_most_once, granted.at_most_once) = (true, true);
             granted.lease_ms = Some(300_000);
         }
+        "owner" => {
+            (setup.owner, granted.run_as_owner) = ("alice".parse().ok(), "alice".parse().ok())
+        }
         "slots" => (setup.slots, granted.slots) = (Some(2), Some(2)),
         "need" => (setup.need, granted.resources) = (setup.need.with("license", 1), one_license()),
         _ => panic!("add an example of the option `{name}`"),
@@ -143,8 +146,8 @@ fn each_job_option_reaches_the_worker_when_set_alone() {
 fn each_setup_option_reaches_the_worker_when_set_alone() {
     let plain = received_attempt(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
-        // An array never runs.
-        if name.starts_with("array_") {
+        // An array never runs, and the flag means nothing without an owner.
+        if name.starts_with("array_") || name == "owner_is_admin" {
             continue;
         }
         let (mut setup, mut actual) = (Setup::default(), plain.clone());

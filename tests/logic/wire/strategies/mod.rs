@@ -1000,6 +1000,9 @@ fn level_7_request() -> impl Strategy<Value = Request> {
         )),
         vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
         vec(job_id(), 0..9).prop_map(|ids| Request::RunNow { ids }),
+        (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
+            |(id, name, value, json)| Request::SendSignal { id, name, value: value.into(), json }
+        ),
         (vec(job_id(), 0..9), 0u8..10, any::<bool>()).prop_map(|(ids, priority, for_retry)| {
             let options = serde_json::from_value(serde_json::json!({"priority": priority}));
             Request::UpdateJobs { ids, options: options.unwrap(), for_retry }
