@@ -42,6 +42,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("celery/_broadcasts.py", "part_of"),
     ("cli/submit/secrets.rs", ""),
     ("raftq/_here.py", ""),
+    // Not a message: the source of a function, which shows whether it has been wrapped.
+    ("cluster/connect.ts", "String(request)"),
 ];
 
 /// The functions of the three languages that look for text.
