@@ -21,6 +21,13 @@ use crate::types::{JobId, Level};
 const PURGE_DEPENDENTS_MAX: usize = 64;
 
 impl Job {
+    /// Returns whether a new attempt would reuse a checkpoint, or the answer to an earlier wait.
+    fn has_state_to_replay(&self) -> bool {
+        let mut signals = self.signal_records().iter();
+        self.has_checkpoints()
+            || signals.any(|it| it.sent.is_some() && it.wait.is_some_and(|wait| !wait.is_sleep))
+    }
+
     fn was_retried_manually(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.forgiven > 0)
     }
@@ -50,7 +57,7 @@ impl Machine {
 
     /// Returns whether the job's result or checkpoints are based on stale inputs.
     pub(crate) fn has_stale_work(&self, job: &Job) -> bool {
-        (job.status == Status::Completed || job.has_checkpoints()) && self.has_stale_inputs(job)
+        (job.status == Status::Completed || job.has_state_to_replay()) && self.has_stale_inputs(job)
     }
 
     fn rejects_stale_work(&self) -> bool {
@@ -59,7 +66,7 @@ impl Machine {
 
     /// Returns whether a job must not start, because its checkpoints are based on stale inputs.
     pub(crate) fn has_stale_checkpoints(&self, job: &Job) -> bool {
-        job.has_checkpoints() && self.rejects_stale_work() && self.has_stale_inputs(job)
+        job.has_state_to_replay() && self.rejects_stale_work() && self.has_stale_inputs(job)
     }
 
     /// Like [`Machine::has_stale_checkpoints`], for a retry. Unless the retry ignores the
@@ -72,13 +79,13 @@ impl Machine {
         let is_unfinished = |(_, input): (u64, &Job)| !input.status.is_final();
         let will_wait = || !ignores_after && self.stored_prerequisites(job).any(is_unfinished);
         self.has_stale_checkpoints(job)
-            || job.has_checkpoints() && self.rejects_stale_work() && will_wait()
+            || job.has_state_to_replay() && self.rejects_stale_work() && will_wait()
     }
 
     /// Returns whether retrying members together with this callback can make its checkpoints stale.
     pub(in crate::queue) fn retry_may_invalidate_checkpoints(&self, callback: &Job) -> bool {
         self.level >= Level::PLACEMENT
-            && callback.has_checkpoints()
+            && callback.has_state_to_replay()
             && callback.members().is_some_and(|members| members.ended_badly() > 0)
     }
 
@@ -86,7 +93,7 @@ impl Machine {
     /// without checkpoints completes, because it may be a handler that retries its own inputs.
     pub(in crate::queue) fn reject_stale_result(&self, id: JobId, end: End) -> End {
         let is_stale = |job: &Job| {
-            (job.attempt > 1 || job.has_checkpoints())
+            (job.attempt > 1 || job.has_state_to_replay())
                 && !job.constraints().ignores_after
                 && self.rejects_stale_work()
                 && self.has_stale_inputs(job)

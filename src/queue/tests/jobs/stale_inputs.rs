@@ -9,6 +9,7 @@ use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::jobs::reason::JobReason;
+use crate::jobs::signals::{NewSignal, WaitRequest};
 use crate::queue::tests::builders::{command, command_with, id};
 use crate::queue::tests::rig::Rig;
 use crate::types::{Level, Millis};
@@ -113,6 +114,23 @@ fn retrying_a_job_with_saved_steps_together_with_its_input_is_rejected() {
             rig.run(INPUT, true);
             assert_reader_needs_restart(rig);
         }
+    }
+}
+
+#[test]
+fn approval_is_not_replayed_after_an_input_ran_again() {
+    for is_batch in [false, true] {
+        let mut rig = rig_with_running_reader(Level::WAITS, is_batch, 0);
+        let ((job, fence), name) = (rig.attempt(READER), "ok".into());
+        let wait =
+            WaitRequest { job, fence, name, timeout_ms: 9000, sleep: false, stop: false, call: 0 };
+        rig.apply(Command::WaitForSignal(wait.into()));
+        rig.finish(READER, false);
+        let approval = NewSignal::new(job, "ok", "yes".into(), false).unwrap();
+        rig.apply(Command::SendSignal(approval.into()));
+        rerun_input_successfully(&mut rig);
+        assert!(!rig.try_assign(READER));
+        assert_reader_needs_restart(&mut rig);
     }
 }
 
