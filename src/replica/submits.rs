@@ -25,11 +25,10 @@ impl<W> Replica<W> {
 
     /// Checks whether a job can be proposed. A job that passes uses up some of this turn's
     /// capacity. `is_short` says whether memory or disk space is low, which no proposal changes.
-    fn admit_job(&mut self, job: &mut NewJob, waiter: &W, is_short: bool) -> Result<(), Refusal> {
+    fn admit_job(&mut self, job: &NewJob, is_short: bool) -> Result<(), Refusal> {
         if let Some(fault) = job.fault() {
             return Err(Refusal::invalid(fault));
         }
-        self.record_owner(job, waiter)?;
         if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
@@ -54,7 +53,7 @@ impl<W> Replica<W> {
 
     fn submit_one(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
-        match self.admit_job(&mut job, &waiter, is_short) {
+        match self.record_owner(&mut job, &waiter).and_then(|()| self.admit_job(&job, is_short)) {
             Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.reject(waiter, refusal),
         }
@@ -68,8 +67,9 @@ impl<W> Replica<W> {
         let mut rejected = RejectedGroups::<Refusal>::new();
         let is_short = self.capacity_rejection().is_some();
         accepted.retain_mut(|job| {
+            let denial = self.record_owner(job, &waiter).err();
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
-            let refusal = earlier.or_else(|| self.admit_job(job, &waiter, is_short).err());
+            let refusal = denial.or(earlier).or_else(|| self.admit_job(job, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
                 rejected.insert(job, refusal);
             }
