@@ -81,7 +81,7 @@ class ClusterJob(Job):
         self._world.raftq("cancel", self.id)
 
     def retry(self, restart: bool = False) -> None:
-        self._world.raftq("dead", "retry", self.id, *["--restart"] * restart)
+        self._world.raftq("dead", "retry", self.id, "--cancelled", *["--restart"] * restart)
 
     def logs(self) -> str:
         return self._world.raftq("logs", self.id)

@@ -170,7 +170,8 @@ def handler_that_catches_everything_still_waits(queue: Queue) -> None:
 def at_most_once_job_cannot_wait(queue: Queue) -> None:
     job = queue.submit("need:a", "step:b", at_most_once=True)
     job.error()
-    expect(job.events(), ["start", "finally"])
+    is_killed = queue.world.library.name == "shell"  # A script could ignore an exit code.
+    expect(job.events(), ["start"] if is_killed else ["start", "finally"])
 
 
 def misuse_and_a_wrong_type_are_final(queue: Queue) -> None:
