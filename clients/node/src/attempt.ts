@@ -33,6 +33,10 @@ export const KILL_AFTER_MS_DEFAULT = 5000;
 /** The payloads of a chain or fan-in step that has no arguments of its own. */
 const NO_ARGUMENTS = /^\s*(?:(?:null|\{\s*\})\s*)?$/;
 
+/** Explains a deadlock, which the attempt cannot tell from a slow step. */
+const STEPS_DELAY_WAIT =
+  '[raftq: running steps finish before the wait, so they must not await it or a later step]\n';
+
 const NOTE_BYTES_MAX = 256;
 
 /** The kept output of a job that does not set `keep-output`. */
@@ -117,7 +121,8 @@ export interface DurableJob extends RunningJob {
    *
    * Running steps finish first. The call then rejects with `Suspended`, so `catch` and `finally`
    * blocks run, but no further step starts, and the handler's result or error is discarded. Only a
-   * running step's final error fails the job.
+   * running step's final error fails the job. A running step that awaits this call, or a later
+   * step of another branch, hangs until the job's `timeout`.
    *
    * @throws {Final} inside a step, beside another open wait, in an `atMostOnce` job, or if the name
    * was already used in this attempt.
@@ -410,6 +415,7 @@ function newDurableState(job: Assignment, host: Host, life: Lifetime, context: J
     sealed: (waitingFor) => {
       Object.assign(context, { waitingFor });
       job.isSealed = true;
+      if (scope.hasRunningStep) host.log(STEPS_DELAY_WAIT);
       host.revised?.({ retries_left: job.retries_left, isSealed: true });
     },
   }));

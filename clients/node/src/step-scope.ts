@@ -89,6 +89,12 @@ export class StepScope {
     return this.#suspension;
   }
 
+  /** Whether the handler of a sealed attempt has received its suspension, or has ended. */
+  get isUnwinding(): boolean {
+    if (!this.#suspension) return false;
+    return this.#suspensionsThrown > 0 || this.#ending !== undefined;
+  }
+
   get hasRunningStep(): boolean {
     return this.#running > 0;
   }

@@ -484,6 +484,7 @@ export class MemoryQueue implements Backend, TestQueue {
   #settle(entry: Entry, outcome: Outcome): void {
     if (entry.signals.open && !('final' in outcome)) {
       entry.info.status = 'pending';
+      delete entry.info.cause;
       entry.dueMs = entry.signals.wakeMs;
       return;
     }

@@ -116,7 +116,8 @@ export class Waits {
       const name = JSON.stringify(request.name);
       throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
     }
-    if (scope.isSealedForCaller()) return scope.suspend();
+    // Before the unwinding, this wait runs beside the open one, however early that has opened.
+    if (scope.isUnwinding) return scope.suspend();
     scope.checkOpen();
     const signal = await scope.trackWait(() => this.#replayOrAsk(request));
     return signal.state === 'open' ? scope.suspend() : signal;

@@ -143,6 +143,24 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     assert.deepEqual(seen, [false, false, true]);
   },
 
+  'a waiting job shows no earlier failure': async ({ submit, suspended }) => {
+    const handler: Handler = (it) => (it.attempt > 1 ? it.sleep('a', '1d') : assert.fail());
+    const job = await submit(handler, { retries: 1, backoff: '10m' });
+    await suspended(job);
+    assert.equal((await job.info()).cause, 'error');
+    await job.runNow();
+    await suspended(job, 2);
+    assert.equal((await job.info()).cause, undefined);
+  },
+
+  'the log says that running steps delay a wait': async ({ submit, suspended }) => {
+    const job = await submit((it) => (
+      Promise.all([it.sleep('a', '1d'), it.step('slow', () => sealed(it))])
+    ));
+    await suspended(job);
+    assert.match((await job.info()).logs, /must not await/);
+  },
+
   'a sealed attempt starts nothing, and any end is the wait': async ({ app, submit, errors }) => {
     const events: unknown[] = [];
     app.aroundRun((job, next) => next().then(() => events.push(job.waitingFor ?? 'done')));
@@ -216,6 +234,9 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     const misuses: [RegExp, Handler, JobOptions?][] = [
       [/inside a step/, (job) => job.step('a', () => job.sleep('b', 1))],
       [/one at a time/, (job) => Promise.all([job.sleep('a', '1d'), job.waitFor('b', LONG)])],
+      [/one at a time/, (job) => Promise.all([
+        job.sleep('a', '1d'), job.step('slow', () => sealed(job)).then(() => job.sleep('b', 1)),
+      ])],
       [/used twice/, (job) => Promise.all([job.sleep('a', '1d'), job.sleep('a', '1d')])],
       [/used twice/, (job) => job.sleep('a', 0).then(() => job.sleep('a', 0))],
       [/used twice/, (job) => (job.attempt === 1 ? job.sleep('a', 1) : job.waitFor('a', LONG))],
