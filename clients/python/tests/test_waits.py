@@ -1,6 +1,7 @@
 """What Python adds to sleeps and waits. tests/scenarios/waits.py has the rules of all languages."""
 
 import asyncio
+import enum
 import os
 import unittest
 from datetime import date, timedelta
@@ -16,6 +17,7 @@ from step_support import Case, words
 from support import DEADLINE_S, Cluster, require, until
 
 APPROVAL = tasks.Approval(True, date(2030, 1, 2))
+Rank = enum.IntEnum("Rank", ["LOW", "HIGH"])
 
 
 class Everywhere:
@@ -116,7 +118,7 @@ class InCluster(Everywhere, Case):
         self.assertEqual([it["duplicate"] for it in receipts], [False, True])
         job.result(DEADLINE_S)
         self.assertEqual(words(path), ["retrying:nap", "completed"])
-        self.assertNotIn(job.id, self.cluster.log("worker"))
+        self.assertNotIn(f", job {job.id}", self.cluster.log("worker"))
 
     def test_older_node_gives_an_error_that_names_the_level(self):
         request = raftq.Connection.request
@@ -155,7 +157,7 @@ class Calls(unittest.TestCase):
         self.assertEqual(self.received(list[UUID], ids, list[UUID]), ids)
         self.assertIsNone(self.received(Optional[bool], None))
         wrong = [(bool, "false"), (bool, 1), (bool, None), (int, True), (int, "1"), (int, 1.5)]
-        wrong += [(str, 1), (Literal["yes"], "no"), (list[str], "ab")]
+        wrong += [(str, 1), (Literal["yes"], "no"), (list[str], "ab"), (Rank, True)]
         for kind, value in [*wrong, (tasks.Approval, {"is_granted": "no", "day": "2030-01-02"})]:
             with self.subTest(kind, value=value), self.assertRaisesRegex(raftq.Final, "its type"):
                 self.received(kind, value)
@@ -164,11 +166,12 @@ class Calls(unittest.TestCase):
         require("pydantic")
         import pydantic
 
-        model = pydantic.create_model("Paid", ok=(bool, ...), sum=(float, ...), day=(date, ...))
-        sent = {"ok": True, "sum": 5, "day": "2030-01-02", "provider": "x"}
+        fields = {"ok": bool, "sum": float, "day": date, "rank": Rank}
+        model = pydantic.create_model("Paid", **{name: (it, ...) for name, it in fields.items()})
+        sent = {"ok": True, "sum": 5, "day": "2030-01-02", "rank": 1, "provider": "x"}
         self.assertEqual(self.received(model, sent), model(**sent))
         self.assertEqual(self.received(model, model(**sent)), model(**sent))
-        for change in ({"ok": "yes"}, {"sum": "5"}):
+        for change in ({"ok": "yes"}, {"sum": "5"}, {"rank": "1"}):
             self.assertRaisesRegex(raftq.Final, "its type", self.received, model, sent | change)
 
     def test_invalid_calls_are_final(self):
@@ -188,6 +191,15 @@ class Calls(unittest.TestCase):
             ),
         }.items():
             self.assertRaisesRegex(raftq.Final, text, self.run_task, body)
+
+    def test_ctrl_c_in_a_sealed_attempt_ends_the_test(self):
+        def interrupted(job):
+            try:
+                job.sleep("b", 1)
+            except raftq.Suspended:
+                raise KeyboardInterrupt from None
+
+        self.assertRaises(KeyboardInterrupt, self.run_task, interrupted)
 
     def test_task_that_is_called_as_a_function_does_not_skip_its_sleep(self):
         task = raftq.App().task(lambda: raftq.current().sleep("nap", 1), name="naps")

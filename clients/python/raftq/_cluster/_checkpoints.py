@@ -165,6 +165,7 @@ class ClusterStore:
     def __init__(self, client: Client, job: Job, pipeline: SavePipeline | None = None) -> None:
         self._client, self._job = client, job
         self._pipeline = pipeline or SavePipeline(client, FIRST_TIMEOUT_S)
+        self._failed_offers: dict[Write, float] = {}  # when each began, until `write` repeats it
         self.is_new = not job.has_checkpoints
 
     def read(self) -> list[Map]:
@@ -182,10 +183,11 @@ class ClusterStore:
 
     def write(self, write: Write) -> None:
         body, pipeline, threads = self._body(write), self._pipeline, self._pipeline.blocked_threads
-        started = time.monotonic()
+        offered = self._failed_offers.pop(write, None)
+        started = offered or time.monotonic()
         try:
             threads.add(threading.get_ident())
-            if len(threads) == 1 or not pipeline.save(body):
+            if offered or len(threads) == 1 or not pipeline.save(body):
                 self._call(WRITE_CHECKPOINT, body, time.monotonic() - started)
         finally:
             threads.discard(threading.get_ident())
@@ -194,10 +196,13 @@ class ClusterStore:
 
     def offer(self, write: Write, callback: Callback) -> bool:
         """Tries to save a step without blocking. See `SavePipeline.offer`."""
+        started = time.monotonic()
 
         def finish(is_saved: bool) -> None:
             if is_saved:
                 self._job.retries_left = self._job.retries
+            else:
+                self._failed_offers[write] = started
             callback(is_saved)
 
         return self._pipeline.offer(self._body(write), finish)
@@ -232,7 +237,8 @@ class ClusterStore:
                 # Both occur for a moment while the worker's token is replaced.
                 if error.is_final() and error.code not in (UNAUTHENTICATED, PERMISSION_DENIED):
                     raise
-                _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
+                if spent_s < timeout:  # Otherwise nothing was sent, and the error has no cause.
+                    _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
             timeout, spent_s = min(2 * timeout, longest), 0.0

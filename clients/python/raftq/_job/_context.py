@@ -186,7 +186,8 @@ class Context:
         step starts, and its result is discarded.
 
         Each name can be used once. A job cannot wait inside a step, for two things at the same
-        time, or with `at_most_once`.
+        time, or with `at_most_once`. A running step must not depend on the wait or on a later step,
+        or the attempt hangs until its timeout.
         """
         return WaitCall(self._ledger, name, timeout, hint).run()
 

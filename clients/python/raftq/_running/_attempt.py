@@ -171,7 +171,8 @@ def run_attempt(
             except BaseException as error:
                 if not context._waiting_for or os.getpid() != pid:
                     raise
-                return _suspend(task, context, error), None
+                is_ctrl_c = isinstance(error, KeyboardInterrupt)  # The test queue raises it again.
+                return _suspend(task, context, error), error if is_ctrl_c else None
             if context._waiting_for:
                 return _suspend(task, context, None), None
             if reason := context._timeout_error():  # The hooks must not see a success.

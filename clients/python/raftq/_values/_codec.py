@@ -210,6 +210,13 @@ def _member(cls: Any, value: Any) -> Any:
         raise UnknownField(str(error)) from None
 
 
+def _exact_member(cls: Any, value: Any) -> Any:
+    member = _member(cls, value)
+    if isinstance(value, bool) != isinstance(member.value, bool):  # True equals 1.
+        raise Mismatch(f"expected {cls.__name__}, got {type(value).__name__}")
+    return member
+
+
 def _float(value: Any) -> Any:
     _expect(value, (int, float), "float")
     if isinstance(value, float) and not math.isfinite(value):
@@ -327,7 +334,8 @@ class _Compiler:
         if issubclass(cls, enum.Enum):
             if self._encodes:
                 return _checked(cls, name, lambda member: _plain(member.value))
-            return _guarded(functools.partial(_member, cls), name)
+            find = _exact_member if self._mode == "decode_exact" else _member
+            return _guarded(functools.partial(find, cls), name)
         if cls is time and self._mode == "encode":
             return _checked(cls, name, _time_with_zone)
         if form := _text_form(cls):

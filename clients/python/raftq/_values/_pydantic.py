@@ -21,7 +21,7 @@ _UNKNOWN_ERRORS = {
 }
 
 # The errors of strict mode for a value that Pydantic would otherwise coerce.
-_COERCION_ERRORS = {"bool_type", "float_type", "int_type"}
+_COERCION_ERRORS = {"bool_type", "enum", "float_type", "int_type"}
 
 
 def is_pydantic(cls: type) -> bool:
