@@ -24,7 +24,7 @@ fn value_bytes_max(name: &str) -> usize {
         // A whole job, in which JSON may escape every byte.
         "object" => 6 * BODY_BYTES_MAX,
         // Text areas, in which a browser doubles every line end.
-        "line" | "options" => 2 * BODY_BYTES_MAX,
+        "line" | "options" | "signal-value" => 2 * BODY_BYTES_MAX,
         // URLs.
         "back" | "filter" => HEAD_BYTES_MAX,
         _ => FIELD_BYTES_MAX,

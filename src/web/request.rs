@@ -76,7 +76,8 @@ const FREE_PARSED_BYTES: usize = 64 << 10;
 fn budget_share_for(budget: &Budget, path: &str) -> usize {
     let (whole, eighth) = (budget.bytes_max(), budget.bytes_max() / 8);
     let for_workers = whole.saturating_sub(eighth.max(crate::wire::frame::BODY_BYTES_MAX));
-    if path.starts_with("/api/v1/workers/") { for_workers.max(6 * eighth) } else { 6 * eighth }
+    let is_worker = path.starts_with("/api/v1/workers/") || path == "/api/v1/jobs:save-checkpoints";
+    if is_worker { for_workers.max(6 * eighth) } else { 6 * eighth }
 }
 
 /// Reserves the memory of a parsed form. One that exceeds half of the share is served without

@@ -61,10 +61,10 @@ pub fn at(index: Index, is_past: bool, mut answer: Response) -> Response {
 /// An error response.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Refusal")]
-pub(super) struct RefusalShape<'a> {
+pub(super) struct RefusalShape {
     #[schemars(with = "Code")]
     code: &'static str,
-    message: &'a str,
+    message: String,
     /// The request may have taken effect, or may take effect later. Retry with the same id.
     unknown: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -75,6 +75,23 @@ pub(super) struct RefusalShape<'a> {
     /// The worker's current incarnation, if the request named an obsolete one.
     #[serde(skip_serializing_if = "Option::is_none")]
     incarnation: Option<Number>,
+}
+
+impl RefusalShape {
+    pub(super) fn new(status: StatusCode, refusal: &Refusal) -> Self {
+        let Refusal { code, message, unknown, retry_after_ms, item, .. } = refusal;
+        let is_later =
+            matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+        let retry_after_ms = retry_after_ms.or(is_later.then_some(RETRY_DELAY_MS));
+        Self {
+            code: code.as_str(),
+            message: abridge(message).into_owned(),
+            unknown: *unknown,
+            retry_after_ms: retry_after_ms.map(Number),
+            item: *item,
+            incarnation: refusal.incarnation.map(|current| Number(current.0)),
+        }
+    }
 }
 
 /// The error for a body that took too long. Its status is 408.
@@ -107,20 +124,9 @@ pub fn refused(refusal: &Refusal) -> Response {
 /// Builds an error response with an explicit status.
 #[must_use]
 pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
-    let Refusal { code, message, unknown, retry_after_ms, item, .. } = refusal;
-    let is_later =
-        matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let retry_after_ms = retry_after_ms.or(is_later.then_some(RETRY_DELAY_MS));
-    let shape = RefusalShape {
-        code: code.as_str(),
-        message: &abridge(message),
-        unknown: *unknown,
-        retry_after_ms: retry_after_ms.map(Number),
-        item: *item,
-        incarnation: refusal.incarnation.map(|current| Number(current.0)),
-    };
+    let shape = RefusalShape::new(status, refusal);
     let mut answer = json(status, &shape);
-    if let Some(ms) = retry_after_ms {
+    if let Some(Number(ms)) = shape.retry_after_ms {
         // The header is in whole seconds.
         answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000)));
     }

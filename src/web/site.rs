@@ -238,7 +238,7 @@ fn job_token_route_target(own: JobId, method: &Method, path: &str) -> Option<Job
     let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
     let id: JobId = id.parse().ok()?;
     let actions: &[&str] = match *method {
-        Method::POST if id == own => &[":progress", ":save-step", ":save-cursor"],
+        Method::POST if id == own => &[":progress", ":save-step", ":save-cursor", ":wait-for"],
         Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints"],
         Method::GET | Method::HEAD => &["/result", "/output", "/inputs"],
         _ => &[],

@@ -85,6 +85,11 @@ fn check(mut cluster: Cluster) {
     let progress = format!(r#"{{"fence":{},"percent":60}}"#, running["fence"]);
     assert_eq!(status(&format!("POST /api/v1/jobs/{job}:progress"), &progress), 200);
     assert_eq!(status(&format!("POST /api/v1/jobs/{other}:progress"), &progress), 403);
+    let poll = format!(r#"{{"fence":{},"name":"go","timeout_ms":0}}"#, running["fence"]);
+    assert_eq!(status(&format!("POST /api/v1/jobs/{job}:wait-for"), &poll), 200);
+    assert_eq!(status(&format!("POST /api/v1/jobs/{other}:wait-for"), &poll), 403);
+    assert_eq!(status(&format!("POST /api/v1/jobs/{job}:send"), r#"{"name":"go"}"#), 403);
+    assert_eq!(status("POST /api/v1/jobs:save-checkpoints", "{}"), 403);
     assert_eq!(status(&format!("GET /api/v1/jobs/{job}"), ""), 200);
     assert_eq!(status(&format!("GET /api/v1/jobs/{before}/result"), ""), 200);
     assert_eq!(status(&format!("GET /api/v1/jobs/{job}/inputs"), ""), 200);

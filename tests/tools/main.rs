@@ -31,6 +31,7 @@ mod proxies;
 mod python;
 mod resources;
 mod run;
+mod run_as_owner;
 mod service;
 mod terminal;
 mod users;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         launcher::tests(),
         resources::tests(),
         run::tests(),
+        run_as_owner::tests(),
         service::tests(),
         terminal::tests(),
         users::tests(),

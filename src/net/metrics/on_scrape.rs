@@ -69,7 +69,8 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     );
     let own = replica_queries::reply(ctx, Request::GetHealth { local: true }, Duration::ZERO);
     let Ok(own) = timeout(QUERY_TIMEOUT, own).await else { return page.text };
-    if let Ok(Reply::Health { findings: found, .. }) = own {
+    if let Ok(Reply::Health { findings: mut found, .. }) = own {
+        found.retain(|it| !it.is_advice());
         render_findings(&found, &mut page);
     }
     let look = timeout(QUERY_TIMEOUT, replica_queries::local_view(ctx)).await;
@@ -161,7 +162,7 @@ fn digests_differ<'a>(digests: impl Iterator<Item = &'a str>) -> bool {
 }
 
 fn render_queues(machine: &Machine, now: Millis, page: &mut Page) {
-    let waited = |job: &Job| now.0.saturating_sub(waiting_since_ms(job)) / 1000;
+    let waited = |job: &Job| now.0.saturating_sub(waiting_since_ms(machine, job)) / 1000;
     let mut rows = Vec::new();
     for (name, queue) in machine.queues() {
         let seconds = machine.first_waiting(name).map_or(0, |job| waited(job));
@@ -213,10 +214,11 @@ fn render_crons(machine: &Machine, page: &mut Page) {
 }
 
 /// Returns when the job began to wait: at its submission, its requested start or the end of its
-/// last attempt, whichever is latest.
-fn waiting_since_ms(job: &Job) -> u64 {
+/// last attempt or durable wait, whichever is latest.
+fn waiting_since_ms(machine: &Machine, job: &Job) -> u64 {
     let tried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.ended_ms);
-    job.requested_start_ms().into_iter().chain(tried).fold(job.created_ms, Ord::max).0
+    let times = [job.requested_start_ms(), tried, machine.woke_at(job)];
+    times.into_iter().flatten().fold(job.created_ms, Ord::max).0
 }
 
 #[cfg(test)]

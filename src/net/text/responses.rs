@@ -412,6 +412,10 @@ fn render_job(look: &Look, id: JobId) -> TextResponse {
         .rows()
         .filter(|(name, differs, _)| *differs && !OPTIONS_ALWAYS_SHOWN.contains(name));
     lines.extend(others.map(|(name, _, value)| (name, value.to_string())));
+    lines.extend(kept.owner().map(|owner| ("owner", owner.to_string())));
+    if let Some((name, is_sleep)) = kept.awaited_signal() {
+        lines.push((if is_sleep { "sleeping" } else { "waiting_for" }, name.into()));
+    }
     let mut text = local_view_header(look) + &pairs(&lines);
     text.push_str(&format_attempts(&job));
     text.push_str(&format_output(&job));

@@ -14,7 +14,7 @@ use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
 use crate::format::resources::NeedList;
 use crate::format::schema::{Amounts, OneOrMany, merge_variants};
-use crate::format::shapes::correction::{CorrectionOptions, TagOrNothing, TimeLimit};
+use crate::format::shapes::correction::{ArrayLimit, CorrectionOptions, TagOrNothing, TimeLimit};
 use crate::format::shapes::workflow::StaleShape;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
@@ -22,6 +22,7 @@ use crate::types::{JobId, Tag};
 use crate::web::api::arrays;
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
+use crate::web::api::queues::exceptions::LimitBody;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
 use crate::wire::message::{Code, Refusal, Request, Submitted};
@@ -242,12 +243,18 @@ macro_rules! correcting_body {
             #[serde(default, alias = "tags", deserialize_with = "one_or_many")]
             #[schemars(with = "Option<OneOrMany<Tag>>")]
             tag: Option<Vec<TagOrNothing>>,
+            /// How many elements of an array may run at once, or `none`.
+            #[serde(default, rename = "array-limit", alias = "array_limit")]
+            #[serde(deserialize_with = "from_str")]
+            #[schemars(with = "Option<LimitBody>")]
+            array_limit: Option<ArrayLimit>,
         }
 
         impl $name {
             fn correction(self) -> Result<Correction, Refusal> {
-                let Self { need, slots, job_timeout, priority, tag, .. } = self;
-                let options = CorrectionOptions { need, slots, job_timeout, priority, tags: tag };
+                let Self { need, slots, job_timeout, priority, tag: tags, array_limit, .. } = self;
+                let options =
+                    CorrectionOptions { need, slots, job_timeout, priority, tags, array_limit };
                 options.correction().map_err(Refusal::invalid)
             }
         }
@@ -260,7 +267,7 @@ correcting_body! {
     RetryBody {
         /// Start the jobs regardless of their prerequisites, batch members and start times.
         ignore_after,
-        /// Discard the saved steps and cursors.
+        /// Discard the saved steps, cursors and signals.
         restart,
     }
 }

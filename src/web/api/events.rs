@@ -75,7 +75,7 @@ impl Output for Events {
             its data. If the client falls too far behind, the stream ends with a `gone` event.";
         let stream = serde_json::json!({ "type": "string", "description": about });
         operation.content("text/event-stream", stream);
-        let refusal = SchemaGenerator::subschema_for::<RefusalShape<'_>>;
+        let refusal = SchemaGenerator::subschema_for::<RefusalShape>;
         operation.json(StatusCode::GONE, "The position has expired.", refusal);
     }
 }

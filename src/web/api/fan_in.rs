@@ -90,6 +90,9 @@ pub(super) struct CancelBody {
 pub(super) struct CancelledShape {
     id: String,
     cancelled: Number,
+    /// The number of other people's jobs that were skipped, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Number>,
 }
 
 pub(super) async fn cancel_batch(
@@ -99,8 +102,13 @@ pub(super) async fn cancel_batch(
     let id: JobId = call.name()?;
     call.query.end()?;
     let CancelBody { callback, queue } = body;
-    let cancelled = Number(call.client().cancel_members(id, queue, callback).await?);
-    Ok(Json::new(&CancelledShape { id: id.to_string(), cancelled }))
+    let counts = call.client().cancel_members(id, queue, callback).await?;
+    let skipped = (counts.skipped > 0).then_some(Number(counts.skipped));
+    Ok(Json::new(&CancelledShape {
+        id: id.to_string(),
+        cancelled: Number(counts.changed),
+        skipped,
+    }))
 }
 
 /// A page of a job's inputs.

@@ -47,9 +47,7 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
     if before.is_some() && after.is_some() {
         return Err(Refusal::invalid("specify before or after, not both"));
     }
-    // `Query::get` would trim the name, and spaces are significant in it.
-    let group = query.text("group")?.map(|name| GroupName::new(&name)).transpose();
-    let group = group.map_err(|why| Refusal::invalid(format!("group: {why}")))?;
+    let (group, owner) = (parse_name(query, "group")?, parse_name(query, "owner")?);
     let limit = query.by("limit", values::count)?.unwrap_or(LIMIT_DEFAULT);
     let batch: Option<JobId> = query.get("batch")?;
     let meta: Result<Vec<MetaEntry>, _> =
@@ -64,6 +62,7 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
         cron: query.get("cron")?,
         meta: meta.map_err(Refusal::invalid)?,
         group,
+        owner,
         text,
         since: query.by("since", times::past_here)?,
         until: query.by("until", times::past_here)?,
@@ -74,6 +73,12 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
         after: after.or(before),
         limit: usize::try_from(limit).unwrap_or(LIST_JOBS_MAX).min(LIST_JOBS_MAX),
     })
+}
+
+/// Parses a group or an owner. `Query::get` would trim the name, and spaces are significant in it.
+fn parse_name(query: &mut Query, key: &'static str) -> Result<Option<GroupName>, Refusal> {
+    let name = query.text(key)?.map(|name| GroupName::new(&name)).transpose();
+    name.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }
 
 /// A page of jobs.
@@ -90,8 +95,14 @@ pub(super) struct PageShape {
 pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     // An unset variable in `?group=$CUSTOMER` must not list the jobs of every customer. The other
     // filters ignore an empty value, for compatibility.
-    call.query.reject_empty(&["group", "batch", "cron", "meta"])?;
-    let filter = parse_filter(&mut call.query)?;
+    call.query.reject_empty(&["group", "batch", "cron", "meta", "owner", "mine"])?;
+    let mut filter = parse_filter(&mut call.query)?;
+    if call.query.get("mine")? == Some(true) {
+        let invalid = |why| Refusal::invalid(format!("mine: your name cannot own jobs: {why}"));
+        if filter.owner.replace(GroupName::new(&call.pass.name).map_err(invalid)?).is_some() {
+            return Err(Refusal::invalid("specify mine or owner, not both"));
+        }
+    }
     let by_submission = call.query.get::<bool>("by_submission")?.unwrap_or(false);
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;

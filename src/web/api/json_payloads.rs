@@ -67,7 +67,7 @@ fn blank_jobs_before(body: &mut String, error: &serde_json::Error) {
     let lines = body.split_inclusive('\n').take(error.line().saturating_sub(1));
     let failed_at = lines.map(str::len).sum::<usize>() + error.column();
     let start = |job: &str| job.as_ptr().addr() - body.as_ptr().addr();
-    let jobs = jobs_of(body).unwrap_or_default();
+    let jobs = item_texts(body, "jobs").unwrap_or_default();
     // An error may be reported just behind its job, so the last job that began before it stays.
     let began = jobs.iter().take_while(|job| start(job) < failed_at).count();
     let valid = jobs.iter().take(began.saturating_sub(1)).filter(|job| job.starts_with('{'));
@@ -94,17 +94,17 @@ fn stringify_json_values(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Op
 }
 
 fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {
-    Some(jobs_of(body)?.into_iter().filter_map(payload_of).collect())
+    Some(item_texts(body, "jobs")?.into_iter().filter_map(payload_of).collect())
 }
 
-/// Returns the text of each item of the list `jobs`.
-fn jobs_of(body: &str) -> Option<Vec<&str>> {
-    let mut rest = member_text(body, "jobs")?.strip_prefix('[')?;
-    let mut jobs = Vec::new();
+/// Returns the text of each item of the list `name`, unless the list is empty.
+pub(super) fn item_texts<'a>(body: &'a str, name: &str) -> Option<Vec<&'a str>> {
+    let mut rest = member_text(body, name)?.strip_prefix('[')?;
+    let mut items = Vec::new();
     loop {
-        let (job, behind) = split_first_json_value(rest)?;
-        jobs.push(job);
-        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(jobs) };
+        let (item, behind) = split_first_json_value(rest)?;
+        items.push(item);
+        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(items) };
         rest = next;
     }
 }
@@ -115,7 +115,7 @@ fn payload_of(object: &str) -> Option<&str> {
 }
 
 /// Returns the text of an object's first member with this name.
-fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn member_text<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = object.trim_start().strip_prefix('{')?;
     loop {
         let (key, behind) = leading_value::<String>(rest)?;

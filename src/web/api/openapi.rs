@@ -82,7 +82,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
 }
 
 fn error_response(schemas: &mut Schemas) -> Value {
-    let schema = schemas.response(SchemaGenerator::subschema_for::<RefusalShape<'_>>);
+    let schema = schemas.response(SchemaGenerator::subschema_for::<RefusalShape>);
     json!({
         "description": "The request failed. After 408, 429 or 503, it had no effect and can be \
             retried. After 504, its outcome is unknown.",

@@ -55,6 +55,10 @@ pub(super) const WORKER: Parameter =
 pub(super) const TAG: Parameter = typed_parameter::<Tag>("tag", "Only jobs that require this tag.");
 pub(super) const GROUP: Parameter =
     typed_parameter::<GroupName>("group", "Only jobs in this group.");
+pub(super) const OWNER: Parameter =
+    typed_parameter::<GroupName>("owner", "Only commands that have this owner.");
+pub(super) const MINE: Parameter =
+    typed_parameter::<bool>("mine", "Only commands that the caller owns.");
 pub(super) const BATCH: Parameter = typed_parameter::<JobId>(
     "batch",
     "Only jobs in this batch. They are listed in submission order.",

@@ -12,8 +12,8 @@ use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
 use crate::web::api::{
-    backup, batch, checkpoints, cluster, crons, events, fan_in, jobs, openapi, output, parameters,
-    queues, wait, worker_admin, workers, workflows,
+    backup, batch, checkpoints, cluster, crons, events, fan_in, jobs, openapi, output, owners,
+    parameters, queues, signals, wait, worker_admin, workers, workflows,
 };
 use crate::web::request::Call;
 use crate::web::response;
@@ -38,7 +38,7 @@ macro_rules! routes {
 
 pub(super) const ROUTES: &[Route] = routes! {
     GET "jobs" [STATUS, QUEUE, GROUP, WORKER, TAG, BATCH, CRON, META, TEXT, SINCE, UNTIL, LIMIT,
-        BEFORE_JOB, AFTER_JOB, BY_SUBMISSION] => jobs::list, Queue,
+        OWNER, MINE, BEFORE_JOB, AFTER_JOB, BY_SUBMISSION] => jobs::list, Queue,
         "listJobs", "List jobs, newest first. If `after` is set, the oldest come first.";
     POST "jobs" [WAIT] => jobs::post, Submit,
         "submitJob", "Submit a job. An id is generated unless the body has one.";
@@ -55,11 +55,17 @@ pub(super) const ROUTES: &[Route] = routes! {
     GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Any,
         "listJobInputs", "List the results of a job's prerequisites and batch members.";
     GET "jobs/{id}/checkpoints" [FENCE] => checkpoints::list, Any,
-        "listCheckpoints", "List a job's saved steps and cursors, with their values.";
+        "listCheckpoints", "List a job's saved steps, cursors and signals, with their values.";
     POST "jobs/{id}:save-step" => checkpoints::save_step, Work,
         "saveStep", "Save the result of a running attempt's step. Safe to retry.";
     POST "jobs/{id}:save-cursor" => checkpoints::save_cursor, Work,
         "saveCursor", "Save a running attempt's position in a loop.";
+    POST "jobs:save-checkpoints" => checkpoints::merged::save, Work,
+        "saveCheckpoints", "Save steps and cursors of many running attempts. Safe to retry.";
+    POST "jobs/{id}:wait-for" => signals::wait_for, Work,
+        "waitForSignal", "Get the outcome of a wait. If it is `open`, report any error.";
+    POST "jobs/{id}:send" => signals::send, Submit,
+        "sendSignal", "Send a signal to a job, before or during its wait. Safe to retry.";
     POST "jobs/{id}:progress" => jobs::progress, Work,
         "reportProgress", "Report the progress of a running attempt.";
     POST "jobs:batch" => batch::submit, Submit,
@@ -71,7 +77,7 @@ pub(super) const ROUTES: &[Route] = routes! {
     POST "jobs:retry" => batch::retry, Submit,
         "retryJobs", "Retry failed or cancelled jobs, optionally with new options.";
     POST "jobs:update" => batch::update, Submit,
-        "updateJobs", "Change the needs, slots, timeout, priority or tags of pending jobs.";
+        "updateJobs", "Change options of pending jobs, or the limit of an array.";
     POST "jobs:run-now" => batch::run_now, Submit,
         "runJobsNow", "Skip the delay or backoff of pending jobs, and end holds on their groups.";
     POST "jobs:purge" => batch::purge, Admin,
@@ -99,6 +105,8 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getQueue", "Get a queue, or 404 if it has no jobs and no rules.";
     GET "queues/{name}/groups" [LIMIT] => queues::groups, Queue,
         "listGroups", "List the groups of a queue that have the most unfinished jobs.";
+    PATCH "queues/{name}/groups" => queues::exceptions::patch, Admin,
+        "updateGroup", "Give one group its own limit or rate, or end that exception.";
     PATCH "queues/{name}" => queues::patch, Admin,
         "updateQueue", "Change a queue's rules: pause, drain or limit it.";
 
@@ -143,6 +151,10 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getCluster", "Get the status of the nodes, as the leader sees it.";
     POST "cluster:transfer" => cluster::transfer, Admin,
         "transferLeadership", "Transfer leadership to another node.";
+    GET "owners" => owners::get, Queue,
+        "getOwners", "Get whether new commands get an owner, and the caller's name.";
+    PATCH "owners" => owners::patch, Admin,
+        "updateOwners", "Set whether new commands get an owner.";
     GET "nodes/{id}/metrics" => cluster::metrics, All,
         "getNodeMetrics", "Get a node's metrics as Prometheus text.";
     GET "log" [FROM, LIMIT] => cluster::log, All,

@@ -27,9 +27,11 @@ pub(super) async fn retry(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let count = call.client().retry_workflow(id).await?;
+    let counts = call.client().retry_workflow_with_observer(id, |_| {}).await?;
     let stale = call.client().jobs_with_stale_inputs(&[id]).await;
-    Ok(Json::new(&WorkflowChangedShape::new(id, count, &stale)))
+    Ok(Json::new(
+        &WorkflowChangedShape::new(id, counts.changed, &stale).with_skipped(counts.skipped),
+    ))
 }
 
 pub(super) async fn cancel(
@@ -38,5 +40,6 @@ pub(super) async fn cancel(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().cancel_workflow(id).await?, &[])))
+    let counts = call.client().cancel_workflow_with_observer(id, |_| {}).await?;
+    Ok(Json::new(&WorkflowChangedShape::new(id, counts.changed, &[]).with_skipped(counts.skipped)))
 }

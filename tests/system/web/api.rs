@@ -46,6 +46,12 @@ fn sample_calls(ids: &[String], worker: &str) -> Vec<(&'static str, String, Valu
         ("GET", "jobs?group=a%20b".into(), NONE),
         ("PATCH", "queues/q".into(), json!({"limit_per_group": 1, "ordered": true})),
         ("PATCH", "queues/q".into(), json!({"rate_per_group": "1/1s"})),
+        ("PATCH", "queues/q/groups".into(), json!({"group": "a b", "limit": 2, "rate": "none"})),
+        ("PATCH", "owners".into(), json!({"enabled": true})),
+        ("GET", "owners".into(), NONE),
+        ("POST", "jobs".into(), json!({"command": ["true"], "in": "1h", "owner": "ann"})),
+        ("GET", "jobs?owner=ann".into(), NONE),
+        ("PATCH", "owners".into(), json!({"enabled": false})),
         ("GET", "queues/q/groups?limit=5".into(), NONE),
         ("POST", "jobs:run-now".into(), json!({"ids": [failed]})),
         ("POST", "jobs:update".into(), json!({"ids": [held, job], "priority": 6})),
@@ -227,6 +233,11 @@ fn every_route_matches_the_openapi_document() {
         (cursor["fence"], cursor["name"]) = (fence.clone(), "rows".into());
         check("POST", &format!("jobs/{id}:save-cursor"), &cursor);
     }
+    let save = |fence: &Value| json!({"id": id, "fence": fence, "kind": "step", "name": "a"});
+    check("POST", "jobs:save-checkpoints", &json!({"checkpoints": [save(fence), save(&json!(1))]}));
+    check("POST", &format!("jobs/{id}:send"), &json!({"name": "go", "value": {"a": [1.5]}}));
+    let wait = json!({"fence": fence, "name": "go", "timeout_ms": 1000});
+    check("POST", &format!("jobs/{id}:wait-for"), &wait);
     let saved = check("GET", &format!("jobs/{id}/checkpoints?fence={fence}"), &NONE);
     let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
     assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));

@@ -52,7 +52,7 @@ fn cancel_and_retry_reach_the_elements_through_each_interface() {
 
 /// Each operation that takes a job's id, its request for a failed array `@`, and a part of the
 /// response. The rows run in this order.
-const ROUTES: [(&str, &str, &str, &str); 17] = [
+const ROUTES: [(&str, &str, &str, &str); 18] = [
     ("getJob", "GET jobs/@", "", "array_size"),
     ("listJobs", "GET jobs?batch=@&status=failed", "", "exited with code 1"),
     ("explainJob", "GET jobs/@/why", "", "(index 2): exited with code 1"),
@@ -61,6 +61,7 @@ const ROUTES: [(&str, &str, &str, &str); 17] = [
     ("listJobInputs", "GET jobs/@/inputs", "", "result 3"),
     ("waitForJobs", "POST jobs:wait", r#"{"ids": ["@"]}"#, "1 failed of 3 elements"),
     ("getWorkflow", "GET workflows/@", "", "exited with code 1"),
+    ("sendSignal", "POST jobs/@:send", r#"{"name": "go"}"#, "send the signal to an element"),
     ("closeBatch", "POST batches/@:close", "{}", r#""status":"failed""#),
     ("cancelBatch", "POST batches/@:cancel", "{}", r#""cancelled":0"#),
     ("retryJobs", "POST jobs:retry", r#"{"ids": ["@"], "tag": "absent"}"#, "pending"),
@@ -73,12 +74,13 @@ const ROUTES: [(&str, &str, &str, &str); 17] = [
 ];
 
 /// The operations whose id names a new job, a running attempt or a node, or filters a stream.
-const NO_ANSWER: [&str; 8] = [
+const NO_ANSWER: [&str; 9] = [
     "putJob",
     "putBatch",
     "listCheckpoints",
     "saveStep",
     "saveCursor",
+    "waitForSignal",
     "reportProgress",
     "listEvents",
     "getNodeMetrics",

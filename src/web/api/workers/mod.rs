@@ -268,7 +268,7 @@ struct AssignedShape {
     /// The amounts and devices that the attempt has received.
     #[serde(skip_serializing_if = "Resources::is_empty")]
     resources: Resources,
-    /// The job has saved steps or cursors, which the worker should read.
+    /// The job has saved steps, cursors or waits, which the worker should read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_checkpoints: bool,
     /// The job limits its interruptions, so a stopping worker should not release it early.

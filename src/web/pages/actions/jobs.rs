@@ -17,7 +17,7 @@ use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{format_job_count, number};
 use crate::web::query::Query;
 use crate::web::request::Call;
-use crate::wire::message::Refusal;
+use crate::wire::message::{Code, Refusal};
 use crate::wire::reads::Consistency;
 
 /// Maximum jobs that an action selects by id.
@@ -80,6 +80,12 @@ impl Operation {
         }
     }
 
+    /// A job in a durable wait would only wait again if it ran now.
+    pub(crate) fn applies_to_job(self, job: &Job) -> bool {
+        self.applies_to(State::from_job(job))
+            && (self != Self::RunNow || job.awaited_signal().is_none())
+    }
+
     pub(crate) fn is_destructive(self) -> bool {
         matches!(self, Self::Restart | Self::Cancel | Self::Purge)
     }
@@ -98,7 +104,9 @@ impl Operation {
     /// States [`Self::applies_to`] for users.
     pub(super) fn eligibility_text(self) -> &'static str {
         match self {
-            Self::RunNow => "Only scheduled and retrying jobs can be run now.",
+            Self::RunNow => {
+                "Only scheduled and retrying jobs can be run now. A wait needs its signal."
+            }
             Self::Retry => "Only failed and cancelled jobs can be retried.",
             Self::Restart => "Only failed and cancelled jobs can be restarted.",
             Self::Cancel => "Only pending and running jobs can be cancelled.",
@@ -109,10 +117,14 @@ impl Operation {
     /// Asks whether to change `targets`. `scope` explains how they were chosen.
     fn confirmation(
         self,
+        frame: &Frame,
         targets: &[&Job],
         scope: &Markup,
         mut fields: Vec<(&'static str, String)>,
-    ) -> Confirmation {
+    ) -> Result<Confirmation, Refusal> {
+        let (foreign, targets): (Vec<&Job>, Vec<&Job>) =
+            targets.iter().copied().partition(|job| frame.is_foreign(job));
+        let skipped = foreign_jobs_notice(foreign.len() as u64, targets.len() as u64)?;
         let consequence = match self {
             Self::RunNow => {
                 "Each job skips the rest of its delay or backoff, and any hold on its group ends. \
@@ -120,8 +132,8 @@ impl Operation {
             }
             Self::Retry => "Each job is requeued with a full set of retries.",
             Self::Restart => {
-                "The saved steps and cursors are deleted, so every step runs again. To continue \
-                 after the last saved step, use Retry instead."
+                "The saved steps, cursors and signals are deleted, so every step runs again. To \
+                 continue after the last saved step, use Retry instead."
             }
             Self::Cancel => "Running attempts are stopped. You can retry a cancelled job later.",
             Self::Purge => "Deleting a job also deletes its output. This cannot be undone.",
@@ -139,14 +151,26 @@ impl Operation {
                     li .dim { "and " (number((targets.len() - EXAMPLES) as u64)) " more" }
                 }
             }
+            (skipped)
             (scope)
         };
         fields.push(("do", self.action().into()));
         let (verb, jobs) = (self.label(), format_job_count(targets.len() as u64));
         let label =
             if self == Self::RunNow { format!("Run {jobs} now") } else { format!("{verb} {jobs}") };
-        Confirmation { label, explanation, is_destructive: self.is_destructive(), fields }
+        Ok(Confirmation { label, explanation, is_destructive: self.is_destructive(), fields })
     }
+}
+
+/// Says that an action skips other people's jobs. Fails if it would skip all of its jobs.
+pub(super) fn foreign_jobs_notice(foreign: u64, own: u64) -> Result<Markup, Refusal> {
+    if foreign > 0 && own == 0 {
+        let text = "Nothing to do. Only its owner or an admin can change a command.";
+        return Err(Refusal::new(Code::PermissionDenied, text));
+    }
+    Ok(html! { @if foreign > 0 {
+        p .notice { (format_job_count(foreign)) " of other people will be skipped." }
+    } })
 }
 
 fn selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
@@ -179,11 +203,13 @@ async fn read_state_at_log_index<T: Send + 'static>(
 
 pub(super) async fn confirm_selected(
     call: &Call,
+    frame: &Frame,
     form: &mut Query,
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
+    let frame = frame.clone();
     if let Some(like) = form.get("like")? {
-        return confirm_similar_failures(call, form, operation, like).await;
+        return confirm_similar_failures(call, frame, form, operation, like).await;
     }
     // The list's form also has the fields for all matching jobs.
     let _unused = (form.text("filter")?, form.text("entry")?);
@@ -191,8 +217,7 @@ pub(super) async fn confirm_selected(
     form.end()?;
     replica_queries::look(&call.ctx, move |look| {
         let known = ids.iter().filter_map(|id| look.machine.job(*id)).map(|job| &**job);
-        let targets: Vec<&Job> =
-            known.filter(|job| operation.applies_to(State::from_job(job))).collect();
+        let targets: Vec<&Job> = known.filter(|job| operation.applies_to_job(job)).collect();
         if targets.is_empty() {
             return Err(Refusal::invalid(format!(
                 "Nothing to do. {}",
@@ -208,13 +233,14 @@ pub(super) async fn confirm_selected(
             }
         };
         let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
-        Ok(operation.confirmation(&targets, &scope, fields))
+        operation.confirmation(&frame, &targets, &scope, fields)
     })
     .await?
 }
 
 async fn confirm_similar_failures(
     call: &Call,
+    frame: Frame,
     form: &mut Query,
     operation: Operation,
     like: JobId,
@@ -231,7 +257,7 @@ async fn confirm_similar_failures(
             p .dim { "Jobs that fail later are not affected." }
         };
         let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
-        Ok(operation.confirmation(&targets, &scope, fields))
+        operation.confirmation(&frame, &targets, &scope, fields)
     })
     .await?
 }
@@ -286,9 +312,9 @@ pub(super) async fn confirm_matching(
     let entry = Index(required(form.get("entry")?, "entry")?);
     let _selected = form.all("id");
     form.end()?;
-    let filter = parse_filter(frame, &query)?;
+    let (filter, frame) = (parse_filter(frame, &query)?, frame.clone());
     read_state_at_log_index(call, entry, move |machine| {
-        let eligible = |job: &Job| operation.applies_to(State::from_job(job));
+        let eligible = |job: &Job| operation.applies_to_job(job);
         let found = filter.select(machine, usize::MAX, Budget::CONFIRMATION, eligible);
         // Changing only some of the jobs could start the others, or change their order.
         if found.is_partial && (found.jobs.is_empty() || operation != Operation::Purge) {
@@ -313,7 +339,7 @@ pub(super) async fn confirm_matching(
             ("count", found.jobs.len().to_string()),
             ("confirmed", "yes".into()),
         ];
-        Ok(operation.confirmation(&found.jobs, &scope, fields))
+        operation.confirmation(&frame, &found.jobs, &scope, fields)
     })
     .await?
 }
@@ -334,7 +360,7 @@ async fn targets(
             let filter = parse_filter(frame, &filter)?;
             let limit = count.unwrap_or(usize::MAX);
             let select = move |machine: &Machine| {
-                let eligible = |job: &Job| operation.applies_to(State::from_job(job));
+                let eligible = |job: &Job| operation.applies_to_job(job);
                 let found = filter.select(machine, limit, Budget::ACTION, eligible);
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid(SEARCH_TIMED_OUT));

@@ -6,6 +6,7 @@
 mod confirmation;
 mod jobs;
 mod settings;
+mod signal;
 mod submit;
 mod update;
 mod workflow;
@@ -16,6 +17,7 @@ use maud::html;
 
 use self::confirmation::Confirmation;
 pub(crate) use self::jobs::{DEPENDENTS, Operation, retry_dependents_option};
+pub(crate) use self::signal::SEND_SIGNAL;
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
@@ -57,7 +59,7 @@ enum Outcome {
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
         "submit" | "run-now" | "retry" | "restart" | "cancel" | "close" | RETRY_WORKFLOW
-        | CANCEL_WORKFLOW | UPDATE | RETRY_CORRECTED => Right::Submit,
+        | CANCEL_WORKFLOW | UPDATE | RETRY_CORRECTED | SEND_SIGNAL => Right::Submit,
         _ => Right::Admin,
     }
 }
@@ -173,8 +175,8 @@ async fn perform(
     }
     if let Some(action) = form.text("ask")? {
         let confirmation = match (Operation::parse(&action), WorkflowAction::parse(&action)) {
-            (Some(operation), _) => jobs::confirm_selected(call, form, operation).await,
-            (None, Some(action)) => action.confirm(call, form).await,
+            (Some(operation), _) => jobs::confirm_selected(call, frame, form, operation).await,
+            (None, Some(action)) => action.confirm(call, frame, form).await,
             (None, None) => settings::confirm(form, &action),
         };
         return confirmation.map(Outcome::Confirm);
@@ -189,6 +191,7 @@ async fn perform(
     match action.as_str() {
         "submit" => submit::submit_job(call, form).await,
         UPDATE | RETRY_CORRECTED => update::perform(call, form, action == RETRY_CORRECTED).await,
+        SEND_SIGNAL => signal::send(call, form).await,
         "add-cron" => submit::save_cron(call, form, false).await,
         "edit-cron" => submit::save_cron(call, form, true).await,
         _ => settings::perform(call, form, &action).await,

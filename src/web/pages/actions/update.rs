@@ -81,6 +81,9 @@ fn parse_edited_fields(form: &mut Query) -> Result<Correction, Refusal> {
         let tags = new.split([' ', ',']).map(|tag| parse("tag", tag, ""));
         options.tags = Some(tags.collect::<Result<_, _>>()?);
     }
+    if let Some((new, _)) = edited("array-limit", "old-array-limit")? {
+        options.array_limit = Some(parse("array-limit", &new, "none")?);
+    }
     options.correction().map_err(Refusal::invalid)
 }
 

@@ -1,14 +1,15 @@
 //! Retries or cancels a workflow as a whole.
 
-use maud::html;
+use maud::{Markup, html};
 
-use crate::jobs::job::Status;
 use crate::net::replica_queries;
-use crate::queue::query::workflow::{Stage, status_counts};
+use crate::queue::job::Job;
+use crate::queue::query::workflow::Stage;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::append_stale_result_count;
+use crate::web::pages::actions::jobs::{append_stale_result_count, foreign_jobs_notice};
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
+use crate::web::pages::layout::Frame;
 use crate::web::pages::widgets::display::{format_count, format_job_count};
 use crate::web::query::Query;
 use crate::web::request::Call;
@@ -45,14 +46,10 @@ impl WorkflowAction {
         }
     }
 
-    /// Counts the jobs of a stage that the action changes.
-    fn target_count(self, stage: &Stage<'_>) -> u64 {
-        let statuses = match self {
-            Self::Retry => [Status::Failed, Status::Cancelled],
-            Self::Cancel => [Status::Pending, Status::Running],
-        };
-        let counts = status_counts(&stage.jobs);
-        statuses.into_iter().map(|status| counts.of(status)).sum()
+    /// Counts the jobs of a stage that the action applies to, among those that are `included`.
+    fn target_count(self, stage: &Stage<'_>, included: impl Fn(&Job) -> bool) -> u64 {
+        let targets = stage.jobs.iter().filter(|job| self.operation().applies_to_job(job));
+        targets.filter(|job| included(job)).count() as u64
     }
 
     fn consequence(self) -> &'static str {
@@ -71,20 +68,31 @@ impl WorkflowAction {
     pub(super) async fn confirm(
         self,
         call: &Call,
+        frame: &Frame,
         form: &mut Query,
     ) -> Result<Confirmation, Refusal> {
         let id: JobId = required(form.get("id")?, "id")?;
         form.end()?;
+        let frame = frame.clone();
         replica_queries::look(&call.ctx, move |look| {
             let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
-            let stages = graph.stages.iter().map(|stage| (stage.name, self.target_count(stage)));
-            self.confirmation(id, &stages.filter(|(_, targets)| *targets > 0).collect::<Vec<_>>())
+            let own = |stage: &Stage<'_>| self.target_count(stage, |job| !frame.is_foreign(job));
+            let foreign = |stage: &Stage<'_>| self.target_count(stage, |job| frame.is_foreign(job));
+            let all = || graph.stages.iter();
+            let skipped = foreign_jobs_notice(all().map(foreign).sum(), all().map(own).sum())?;
+            let stages = all().map(|stage| (stage.name, own(stage))).filter(|(_, own)| *own > 0);
+            self.confirmation(id, &stages.collect::<Vec<_>>(), &skipped)
         })
         .await?
     }
 
     /// `stages` has the name and the number of targets of each affected stage.
-    fn confirmation(self, id: JobId, stages: &[(&str, u64)]) -> Result<Confirmation, Refusal> {
+    fn confirmation(
+        self,
+        id: JobId,
+        stages: &[(&str, u64)],
+        skipped: &Markup,
+    ) -> Result<Confirmation, Refusal> {
         let operation = self.operation();
         if stages.is_empty() {
             return Err(Refusal::invalid(format!(
@@ -103,6 +111,7 @@ impl WorkflowAction {
                     "and " (format_count(more, "more stage", "more stages"))
                 } }
             }
+            (skipped)
         };
         let total = stages.iter().map(|(_, targets)| targets).sum();
         Ok(Confirmation {
@@ -116,14 +125,19 @@ impl WorkflowAction {
     pub(super) async fn perform(self, call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
         let id: JobId = required(form.get("id")?, "id")?;
         form.end()?;
-        let changed = match self {
-            Self::Retry => call.client().retry_workflow(id).await?,
-            Self::Cancel => call.client().cancel_workflow(id).await?,
+        let counts = match self {
+            Self::Retry => call.client().retry_workflow_with_observer(id, |_| {}).await?,
+            Self::Cancel => call.client().cancel_workflow_with_observer(id, |_| {}).await?,
         };
-        let message = self.operation().result_message(changed);
-        Ok(Outcome::Done(match self {
+        let message = self.operation().result_message(counts.changed);
+        let message = match self {
             Self::Retry => append_stale_result_count(call, &[id], message).await,
             Self::Cancel => message,
-        }))
+        };
+        if counts.skipped == 0 {
+            return Ok(Outcome::Done(message));
+        }
+        let skipped = format_job_count(counts.skipped);
+        Ok(Outcome::Partial(format!("{message} {skipped} of other people skipped.")))
     }
 }

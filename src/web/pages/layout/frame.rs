@@ -9,7 +9,8 @@ use crate::clock;
 use crate::format::display::moment;
 use crate::jobs::access::{Pass, Right, Role};
 use crate::queue::calendar::Calendar;
-use crate::types::{Index, Millis, NodeId};
+use crate::queue::job::{Job, Kind};
+use crate::types::{GroupName, Index, Millis, NodeId};
 use crate::web::pages::layout::{Tab, Warning, Zone};
 use crate::web::pages::widgets::display::format_age;
 use crate::web::request::Call;
@@ -94,6 +95,24 @@ impl Frame {
     /// Returns whether the viewer may submit commands, not only payloads.
     pub(crate) fn may_submit_command_jobs(&self) -> bool {
         self.allows(Right::Submit) && (self.pass.commands || self.pass.role == Role::Admin)
+    }
+
+    /// Returns whether a job has an owner for whom the viewer cannot act.
+    pub(crate) fn is_foreign(&self, job: &Job) -> bool {
+        self.pass.role != Role::Admin
+            && job.owner().is_some_and(|owner| owner.as_str() != &*self.pass.name)
+    }
+
+    /// Returns whether to offer changes of a job.
+    pub(crate) fn may_change(&self, job: &Job) -> bool {
+        self.allows(Right::Submit)
+            && (job.kind == Kind::Payload || self.may_submit_command_jobs())
+            && !self.is_foreign(job)
+    }
+
+    /// Returns the name under which the viewer owns commands.
+    pub(crate) fn viewer(&self) -> Option<GroupName> {
+        GroupName::new(&self.pass.name).ok()
     }
 
     /// Returns a link to another page at the same log index.

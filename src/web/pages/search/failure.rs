@@ -27,23 +27,24 @@ const SEPARATORS: &str = ",;()[]{}<>\"'`=";
 pub(crate) struct Group<'a> {
     /// See [`failure_grouping_key`].
     pub(crate) cause: String,
-    pub(crate) count: u64,
+    pub(crate) jobs: Vec<&'a Job>,
     pub(crate) newest: &'a Job,
 }
 
 /// Groups failed jobs, which must be ordered newest first. The largest group comes first. An array
 /// that follows its elements is not a cause of its own.
 pub(crate) fn group_failures_by_cause<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
-    let mut groups: BTreeMap<(&QueueName, String), (u64, &Job)> = BTreeMap::new();
+    let mut groups: BTreeMap<(&QueueName, String), (Vec<&Job>, &Job)> = BTreeMap::new();
     for job in jobs.filter(|job| !(job.is_array() && job.ended_while_waiting())) {
         groups
             .entry((&job.queue, failure_grouping_key(job).unwrap_or_default()))
-            .or_insert((0, job))
-            .0 += 1;
+            .or_insert((Vec::new(), job))
+            .0
+            .push(job);
     }
-    let group = |((_, cause), (count, newest))| Group { cause, count, newest };
+    let group = |((_, cause), (jobs, newest))| Group { cause, jobs, newest };
     let mut groups: Vec<Group<'a>> = groups.into_iter().map(group).collect();
-    collections::sort_by_key(&mut groups, |group| Reverse(group.count));
+    collections::sort_by_key(&mut groups, |group| Reverse(group.jobs.len()));
     groups
 }
 
@@ -70,6 +71,7 @@ fn error_and_output(job: &Job) -> Option<(&str, &[u8])> {
             let ending = job.ending.as_ref()?;
             Some((ending.error.as_deref().unwrap_or_default(), ending.output()))
         }
+        Status::Pending if job.is_suspended() => None,
         Status::Pending => {
             let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
             match job.kept_output().map(|kept| &kept.bytes) {

@@ -17,9 +17,9 @@ use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
 /// The names of the filters, in URLs and in the search box.
-pub(crate) const FILTER_NAMES: [&str; 12] = [
+pub(crate) const FILTER_NAMES: [&str; 13] = [
     "status", "queue", "group", "cron", "batch", "meta", "worker", "tag", "text", "since", "until",
-    "cause",
+    "cause", "owner",
 ];
 
 /// Query parameters as the user typed them.

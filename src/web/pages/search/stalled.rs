@@ -58,7 +58,7 @@ impl<'a> Stalled<'a> {
 fn is_repeatedly_declined(job: &Job) -> bool {
     let extra = job.extra.as_ref().filter(|extra| extra.put_off >= DECLINES_MIN);
     let last = extra.and_then(|extra| extra.past.back());
-    last.is_some_and(|last| phrases::is_declined(&last.error))
+    !job.is_suspended() && last.is_some_and(|last| phrases::is_declined(&last.error))
 }
 
 /// Returns whether a pending job waits for an input that has failed or was cancelled.

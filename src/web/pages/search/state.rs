@@ -77,7 +77,7 @@ impl State {
     fn name_label_and_description(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
-            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
+            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time or a signal"),
             Self::Retrying => ("retrying", "Retrying", "Waiting for a retry's backoff to end"),
             Self::Blocked => ("blocked", "Blocked", "Waiting for other jobs"),
             Self::Running => ("running", "Running", "Assigned to a worker"),
@@ -183,7 +183,10 @@ pub(crate) fn ready_since(machine: &Machine, job: &Job) -> Millis {
     let retried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|it| it.ended_ms);
     let prerequisites = options.after.as_slice().iter().filter_map(|id| machine.job(*id));
     let unblocked = prerequisites.filter_map(|job| Some(job.ending.as_ref()?.finished_ms));
-    let times = [job.requested_start_ms(), retried].into_iter().flatten().chain(unblocked);
+    let times = [job.requested_start_ms(), retried, machine.woke_at(job)]
+        .into_iter()
+        .flatten()
+        .chain(unblocked);
     times.fold(job.created_ms, Millis::max)
 }
 

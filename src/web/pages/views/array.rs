@@ -20,7 +20,7 @@ use crate::web::pages::widgets::buttons::{confirm_button, primary_button};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{badge, format_count, number, short_id};
 use crate::web::pages::widgets::links::{
-    breadcrumb, job_url, list_url, to_batch, to_queue, workflow_url,
+    breadcrumb, job_url, list_url, to_batch, to_owner, to_queue, workflow_url,
 };
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::pages::widgets::{batch_members, body, failure_box, options};
@@ -88,7 +88,7 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, members: &Members) ->
     };
     html! {
         div .actions {
-            @if may_retry {
+            @if may_retry && frame.may_change(job) {
                 (primary_button(frame, &label, Operation::Retry.action(), &[("id", &id), (DEPENDENTS, "yes")]))
             }
             @if let Some(title) = job_edit::title(frame, job) {
@@ -96,7 +96,7 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, members: &Members) ->
             }
             a .button href=(workflow_url(frame, job.id)) { "View workflow" }
             @for operation in [Operation::Cancel, Operation::Purge] {
-                @if operation.applies_to(state) {
+                @if operation.applies_to(state) && frame.may_change(job) {
                     (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
@@ -166,6 +166,10 @@ fn details(frame: &Frame, job: &Job, size: u64) -> Markup {
             }
             dl .facts {
                 dt { "Array" } dd { (format_count(size, "element", "elements")) }
+                @if let Some(limit) = job.options().array_limit() {
+                    dt { "Limit" } dd { (number(limit.into())) " at once" }
+                }
+                @if let Some(owner) = job.owner() { dt { "Owner" } dd { (to_owner(frame, owner)) } }
                 dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
                 @if let Some(batch) = job.options().batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
                 @if let Some(key) = &job.options().unique { dt { "Unique key" } dd { (key) } }

@@ -34,7 +34,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
                 @else { (badge("completed", "Completed")) }
                 div .actions {
                     a .button href=(workflow_url(frame, id)) { "View workflow" }
-                    @if !counts.closed {
+                    @if !counts.closed && frame.may_change(callback) {
                         (confirm_button(frame, "Close batch", "close", &[("id", &id.to_string())]))
                     }
                 }

@@ -7,13 +7,13 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::{CronName, JobId};
 use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::{CronFailure, State, failure};
+use crate::web::pages::search::{CronFailure, failure};
 use crate::web::pages::widgets::body::{body_preview, task_name};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
 use crate::web::pages::widgets::display::{badge, capitalize, hidden_heading, number};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
-use crate::web::pages::widgets::states::state_badge;
+use crate::web::pages::widgets::states::job_badge;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -95,7 +95,7 @@ fn last_run(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     html! {
         @if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
             a .nowrap href=(job_url(frame, job.id)) {
-                (state_badge(State::from_job(job))) " " (frame.relative_time(job.created_ms))
+                (job_badge(job)) " " (frame.relative_time(job.created_ms))
             }
             @if let Some(error) = failure::summary(job) { " " div .detail .error { (error) } }
         } @else if let Some(last) = cron.lost.last_outcome {

@@ -82,23 +82,24 @@ pub(super) fn by_cause(seen: &PageState<'_>, frame: &Frame, queue: Option<&Queue
 
 /// Unless the groups are complete, a retry may include older jobs than those counted.
 fn row(seen: &PageState<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
-    let Group { cause, count, newest } = group;
+    let Group { cause, jobs, newest } = group;
+    let changeable = jobs.iter().filter(|job| frame.may_change(job)).count() as u64;
     let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
     let label = if is_complete {
-        format!("Retry {}", format_job_count(*count))
+        format!("Retry {}", format_job_count(changeable))
     } else {
         "Retry all".into()
     };
     // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
     // The confirmation also offers to retry the jobs that failed because of these.
-    let asks = *count > 1 || !is_complete || seen.machine.is_in_workflow(newest);
+    let asks = jobs.len() > 1 || !is_complete || seen.machine.is_in_workflow(newest);
     let button = if asks { confirm_button } else { button };
     let pattern = failure::failure_pattern(newest).unwrap_or_default();
     let example = failure::summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {
-            td .end .error .fit data-label="jobs" { strong { (number(*count)) } }
+            td .end .error .fit data-label="jobs" { strong { (number(jobs.len() as u64)) } }
             td .main {
                 a href=(list_url(frame, &terms.with("cause", cause))) {
                     @if let Some(task) = task_name(newest.options()) { bdi .task { (task) } " " }
@@ -114,7 +115,9 @@ fn row(seen: &PageState<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool
             td .nowrap data-label="queue" { (to_queue(frame, &newest.queue)) }
             td .end { (frame.time_with_age(failure::finished_at(newest))) }
             // Retry only the similar jobs that had failed by this index.
-            td .buttons { (button(frame, &label, "retry", &[("like", &like), ("entry", &entry)])) }
+            td .buttons { @if changeable > 0 {
+                (button(frame, &label, "retry", &[("like", &like), ("entry", &entry)]))
+            } }
         }
     }
 }

@@ -209,7 +209,7 @@ fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
     let groups = failure::group_failures_by_cause(
         newest.take_while(|job| failure::finished_at(job) >= since),
     );
-    let total: u64 = groups.iter().map(|group| group.count).sum();
+    let total: u64 = groups.iter().map(|group| group.jobs.len() as u64).sum();
     // A job that failed because of an input does not have the real error.
     let ran = |group: &failure::Group<'_>| !group.newest.ended_while_waiting();
     let largest = groups.iter().find(|group| ran(group)).or(groups.first())?;
@@ -221,13 +221,13 @@ fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
                 ", each with a different cause."
             } @else {
                 @if groups.len() > 1 {
-                    ". The most common error affects " (format_job_count(largest.count))
+                    ". The most common error affects " (format_job_count(largest.jobs.len() as u64))
                 }
                 @if let Some(task) = task_name(largest.newest.options()) {
                     " of task " bdi { (task) }
                 }
                 " in queue " (to_queue(frame, &largest.newest.queue))
-                @if largest.count > 1 { ", for example" } ": "
+                @if largest.jobs.len() > 1 { ", for example" } ": "
                 code .error { (failure::summary(largest.newest).unwrap_or_default()) }
             }
         }

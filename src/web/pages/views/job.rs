@@ -21,9 +21,11 @@ use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Index, JobId, Millis};
 use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::{State, is_blocked_by_failed_input};
+use crate::web::pages::search::is_blocked_by_failed_input;
 use crate::web::pages::views::job_output::{self, LiveOutput};
-use crate::web::pages::views::{array, job_checkpoints, job_edit, job_relations, wait_reasons};
+use crate::web::pages::views::{
+    array, job_checkpoints, job_edit, job_relations, job_signals, wait_reasons,
+};
 use crate::web::pages::widgets::buttons::{
     button, confirm_button, primary_button, primary_confirm_button,
 };
@@ -31,9 +33,10 @@ use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{capitalize, format_count, meter, number, short_id};
 use crate::web::pages::widgets::job_table::duration_ms;
 use crate::web::pages::widgets::links::{
-    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_queue, to_worker, workflow_url,
+    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_owner, to_queue, to_worker,
+    workflow_url,
 };
-use crate::web::pages::widgets::states::state_badge;
+use crate::web::pages::widgets::states::job_badge;
 use crate::web::pages::widgets::{body, failure_box, options};
 use crate::web::request::Call;
 use crate::web::response;
@@ -99,7 +102,7 @@ fn content(
         (breadcrumb(frame, "jobs", "Jobs", &short_id(job.id)))
         div .title {
             h1 { (body::job_label(job)) }
-            (state_badge(State::from_job(job)))
+            (job_badge(job))
             (actions(seen, frame, job, is_in_workflow))
         }
         div .columns {
@@ -117,9 +120,11 @@ fn content(
                         strong { (progress.percent) "%" } span { (progress.note) }
                     }
                 }
+                (job_signals::open_wait(seen, frame, job))
                 (wait_reasons::section(seen, frame, job))
                 (job_output::section(frame, job, live, is_detached))
                 (job_checkpoints::section(frame, job.id, &checkpoints))
+                (job_signals::section(seen, frame, job))
                 (job_relations::argument_source_note(frame, job))
                 @match job.unpacked() {
                     Some(_) if has_only_inputs => {},
@@ -141,7 +146,8 @@ fn content(
 }
 
 fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
-    let (id, state) = (job.id.to_string(), State::from_job(job));
+    let id = job.id.to_string();
+    let is_offered = |operation: Operation| frame.may_change(job) && operation.applies_to_job(job);
     let may_duplicate = frame.allows(Right::Submit)
         && (job.kind == Kind::Payload || frame.may_submit_command_jobs())
         && body::describe_input(job).is_none();
@@ -150,11 +156,11 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool)
             @for operation in [Operation::RunNow, Operation::Retry] {
                 @let is_likely = operation == Operation::RunNow || !is_in_workflow;
                 @let button = if is_likely { primary_button } else { button };
-                @if operation.applies_to(state) && !seen.machine.has_stale_checkpoints(job) {
+                @if is_offered(operation) && !seen.machine.has_stale_checkpoints(job) {
                     (button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
-            @if job.has_checkpoints() && Operation::Restart.applies_to(state) {
+            @if job.has_checkpoints() && is_offered(Operation::Restart) {
                 (confirm_button(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
             }
             @if let Some(title) = job_edit::title(frame, job) {
@@ -164,7 +170,7 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool)
                 a .button href={ "new?like=" (id) } title="Edit and submit a copy" { "Duplicate" }
             }
             @for operation in [Operation::Cancel, Operation::Purge] {
-                @if operation.applies_to(state) {
+                @if is_offered(operation) {
                     (confirm_button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
@@ -179,7 +185,7 @@ fn workflow_link(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
             span { "This job is part of a workflow." }
             div .actions {
                 a .button href=(workflow_url(frame, job.id)) { "View workflow" }
-                @if is_stalled || Operation::Retry.applies_to(State::from_job(job)) {
+                @if frame.may_change(job) && (is_stalled || Operation::Retry.applies_to_job(job)) {
                     @let id = job.id.to_string();
                     (primary_confirm_button(
                         frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]
@@ -338,7 +344,8 @@ fn origin_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let options = job.options();
     html! {
         dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
-        @if let Some(group) = job.group() {
+        @if let Some(owner) = job.owner() { dt { "Owner" } dd { (to_owner(frame, owner)) } }
+        @if let Some(group) = &options.group {
             dt { "Group" } dd { (to_group(frame, &job.queue, group)) }
         }
         @if let Some(cron) = &options.cron {

@@ -135,7 +135,9 @@ fn render(frame: &Frame, job: &Job, shown: &OutputBox<'_>, is_behind: bool) -> M
         section #job-output {
             div .title {
                 h2 { (title) @if job.status == Status::Pending {
-                    " of the " (if was_interrupted { "interrupted" } else { "failed" }) " attempt"
+                    @if job.is_suspended() { " before the wait" }
+                    @else if was_interrupted { " of the interrupted attempt" }
+                    @else { " of the failed attempt" }
                 } }
                 @if !shown.is_empty() { div .actions {
                     button .script .small type="button" data-copy="#output" {

@@ -20,7 +20,8 @@ use crate::web::response::see_other;
 use crate::wire::message::Refusal;
 
 /// The filters under "More filters": the name, the label and the placeholder.
-const MORE_FILTERS: [(&str, &str, &str); 7] = [
+const MORE_FILTERS: [(&str, &str, &str); 8] = [
+    ("owner", "Owner", "alice"),
     ("group", "Group", "customer-42"),
     ("cron", "Cron", "nightly-report"),
     ("worker", "Worker", "node-1"),
@@ -114,11 +115,18 @@ fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
         },
         |counts| Count { value: counts.total(), is_partial: false },
     );
+    let viewer = frame.viewer().filter(|_| seen.machine.keys().records_owners());
+    let mine = viewer.map(|name| filter.terms.with("owner", name));
     let body = html! {
         div .title {
             h1 { "Jobs" }
             @if frame.allows(Right::Submit) {
-                div .actions { a .button .primary href="jobs/new" { "New job" } }
+                div .actions {
+                    @if let Some(terms) = &mine {
+                        a .button href=(list_url(frame, terms)) { "My jobs" }
+                    }
+                    a .button .primary href="jobs/new" { "New job" }
+                }
             }
         }
         (tabs(frame, filter, all, &by_state))
@@ -230,7 +238,11 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
                 .any(|it| filter.can_match_state(it) && operation.applies_to(it))
     };
     let operations: Vec<Operation> = Operation::BULK.into_iter().filter(is_offered).collect();
-    if operations.is_empty() {
+    // A later page may have jobs of the viewer, unless the filter names somebody else.
+    let shows_all_owners =
+        filter.base.owner.is_some() || found.next.or(filter.base.after).is_none();
+    let is_read_only = shows_all_owners && found.jobs.iter().all(|job| frame.is_foreign(job));
+    if operations.is_empty() || is_read_only {
         return job_table::table(frame, &found.jobs);
     }
     html! {

@@ -211,6 +211,7 @@ fn row(frame: &Frame, event: &Event) -> Markup {
     let Event { position, now_ms, change } = event;
     let Change { what, job, queue, worker, .. } = change;
     let (tone, name) = match what.as_str() {
+        "retrying" if change.error.is_none() => ("scheduled", "waiting"),
         name @ ("completed" | "failed" | "retrying" | "cancelled") => (name, name),
         name @ "assigned" => ("running", name),
         name @ "worker_lost" => ("failed", name),

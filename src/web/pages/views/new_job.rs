@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use crate::jobs::access::Right;
 use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
+use crate::queue::job::Kind;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Frame, Tab, render_page};
@@ -33,7 +34,11 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
             )));
         }
         let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
-        let template = Template { queue: &job.queue, body: &body, options: job.options() };
+        // The copy belongs to the viewer, and only an admin can choose an owned command's group.
+        let gets_owner = job.kind == Kind::Command && seen.machine.keys().records_owners();
+        let mut options = job.options().clone();
+        options.group.take_if(|_| gets_owner && !frame.allows(Right::Admin));
+        let template = Template { queue: &job.queue, body: &body, options: &options };
         Ok(content(frame, Some((id, &template))))
     })
     .await

@@ -34,7 +34,8 @@ pub(crate) async fn page(
     backlog: Arc<BacklogHistory>,
 ) -> Result<Response, Refusal> {
     let charts = Charts::new(&mut call, backlog)?;
-    let Health { status, findings: of_nodes } = call.site.health(&call.ctx).await?;
+    let Health { status, findings: mut of_nodes } = call.site.health(&call.ctx).await?;
+    of_nodes.retain(|it| !it.is_advice());
     let expiring = certificates::findings(&call.ctx, &status).await;
     let is_in_sync = !of_nodes.iter().any(|it| it.is_problem || OUT_OF_SYNC.contains(&&*it.kind));
     render_page(call, Tab::Overview, move |seen, frame| {

@@ -19,10 +19,13 @@ const RESUMABLE_MAX: usize = 6;
 pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(why) = seen.machine.explain(job.id) else { return html! {} };
     let why = why.advanced_to(frame.now);
-    // Other parts of the page show where a job runs, its lease, and how it ended.
+    // Other parts of the page show where a job runs, its lease, its wait, and how it ended.
     let is_shown = |it: &&JobReason| {
         let is_batch_of_array = job.is_array() && matches!(it, JobReason::Batch { .. });
+        let is_own_wait =
+            !job.is_array() && matches!(it, JobReason::Waiting { .. } | JobReason::Sleeping { .. });
         !is_batch_of_array
+            && !is_own_wait
             && !matches!(
                 it,
                 JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. }
@@ -114,7 +117,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
         JobReason::Rate { .. } => {
             button(frame, "Remove rate limit", "rate", &[queue, ("value", "none")])
         }
-        JobReason::Batch { is_closed: false, .. } => {
+        JobReason::Batch { is_closed: false, .. } if frame.may_change(job) => {
             confirm_button(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
         JobReason::Closed { .. } => resume_worker_buttons(seen, frame, job),
@@ -125,7 +128,8 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
             }
         },
         JobReason::GroupHeld { .. } => html! {
-            @if let Some(target) = seen.machine.suggest_job_for_run_now(job) {
+            @let target = seen.machine.suggest_job_for_run_now(job);
+            @if let Some(target) = target.filter(|it| frame.may_change(it)) {
                 (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))
             }
         },

@@ -11,15 +11,19 @@ use crate::jobs::resources::Selection;
 use crate::net::http::messages::Response;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{badge, hidden_heading, meter, number};
-use crate::web::pages::widgets::links::{to_queue, to_worker};
+use crate::web::pages::widgets::links::{job_url, to_job, to_owner, to_queue, to_worker};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
 /// Maximum workers to show. Live ones and those with detached attempts come first.
 const SHOWN: usize = 500;
+
+/// Maximum rows in the table of devices.
+const HOLDERS_SHOWN: usize = 1000;
 
 pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
     render_page(call, Tab::Workers, |seen, frame| Ok(Content::live("Workers", body(seen, frame))))
@@ -65,7 +69,41 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
+        (devices(seen, frame, &workers))
         (Equivalent::new("workers", "workers").render(frame))
+    }
+}
+
+/// Lists which job holds each device.
+fn devices(seen: &PageState<'_>, frame: &Frame, workers: &[&Worker]) -> Markup {
+    let holders = workers.iter().flat_map(|worker| {
+        let holders = seen.machine.worker_resources(&worker.id).map(|it| it.holders);
+        holders.into_iter().flatten().map(move |holder| (&worker.id, holder))
+    });
+    let holders: Vec<_> = holders.take(HOLDERS_SHOWN + 1).collect();
+    let has_owners = holders.iter().any(|(_, holder)| holder.owner.is_some());
+    html! {
+        @if !holders.is_empty() { section #devices {
+            h2 { "Devices in use" }
+            div .table { table .cards {
+                thead { tr {
+                    th { "Worker" } th { "Device" } @if has_owners { th { "Owner" } } th { "Job" }
+                } }
+                tbody { @for (worker, holder) in holders.iter().take(HOLDERS_SHOWN) { tr {
+                    td .nowrap { (to_worker(frame, worker)) }
+                    td .nowrap { span .tag { (holder.resource) " " (holder.device) } }
+                    @if has_owners { td .nowrap data-label="owner" {
+                        @if let Some(owner) = &holder.owner { (to_owner(frame, owner)) }
+                    } }
+                    td .main { @if let Some(job) = seen.machine.job(holder.job) {
+                        a href=(job_url(frame, job.id)) { (job_label(job)) }
+                    } @else { (to_job(frame, holder.job)) } }
+                } } }
+            } }
+            @if holders.len() > HOLDERS_SHOWN {
+                p .note { "Showing the first " (HOLDERS_SHOWN) " devices." }
+            }
+        } }
     }
 }
 

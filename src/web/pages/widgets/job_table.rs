@@ -6,11 +6,11 @@ use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
 use crate::queue::job::Job;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::search::{State, failure};
+use crate::web::pages::search::failure;
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{badge, meter, number, short_id};
-use crate::web::pages::widgets::links::{job_url, to_group, to_queue, to_worker};
-use crate::web::pages::widgets::states::state_badge;
+use crate::web::pages::widgets::links::{job_url, to_group, to_owner, to_queue, to_worker};
+use crate::web::pages::widgets::states::job_badge;
 
 pub(crate) fn table(frame: &Frame, jobs: &[&Job]) -> Markup {
     render(frame, jobs, false)
@@ -42,10 +42,10 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
     html! {
         tr data-key=(job.id) data-status=(job.status.as_str()) {
             @if is_selectable {
-                td .select { label {
+                td .select { @if !frame.is_foreign(job) { label {
                     input type="checkbox" name="id" value=(job.id)
                         aria-label={ "Select job " (short_id(job.id)) };
-                } }
+                } } }
             }
             td .main {
                 a .line href=(job_url(frame, job.id)) { (job_label(job)) }
@@ -53,11 +53,19 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
                     span .mono { (short_id(job.id)) }
                     @if let Some(index) = job.element_index() { " " span .group { "index " (index) } }
                     @if job.is_array() { " " span .group { "array" } }
-                    @if let Some(group) = job.group() {
+                    @if let Some(owner) = job.owner() {
+                        " " span .group title="Owner" { "by " (to_owner(frame, owner)) }
+                    }
+                    @if let Some(group) = &job.options().group {
                         " " span .group title="Group" { (to_group(frame, &job.queue, group)) }
                     }
                     @if job.options().cron.as_ref().is_some_and(|it| it.failed_job.is_some()) {
                         " " span .group { "on-failure command" }
+                    }
+                    @if let Some((name, is_sleep)) = job.awaited_signal() {
+                        " " span .group {
+                            (if is_sleep { "sleep " } else { "waits for " }) bdi { (name) }
+                        }
                     }
                     @if let Some(error) = failure::summary(job) {
                         " " span .error[job.status != Status::Cancelled] title=(error) { (error) }
@@ -66,7 +74,7 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
             }
             td .state {
                 @if job.is_array() && !job.status.is_final() { (badge("running", "In progress")) }
-                @else { (state_badge(State::from_job(job))) }
+                @else { (job_badge(job)) }
                 " "
                 div .line .detail { (state_detail(frame, job)) }
             }
@@ -94,8 +102,15 @@ fn state_detail(frame: &Frame, job: &Job) -> Markup {
         } @else if let Some((members, size)) = job.members().zip(job.options().array_size()) {
             (number(members.submitted() - members.open)) " of " (number(size.into())) " finished"
         } @else if let Some(until) = frame.calendar.held_until(job).filter(|_| job.status == Status::Pending) {
-            @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
+            @if let Some((_, is_sleep)) = job.awaited_signal() {
+                (if is_sleep { "wakes" } else { "times out" })
+            } @else if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
             " " (frame.relative_time(until))
+        } @else if job.status == Status::Pending && job.awaits_array_place()
+            && !job.has_start_condition() {
+            "by its array's limit"
+        } @else if job.is_suspended() {
+            "woken"
         } @else if job.attempt > 1 {
             "attempt " (job.attempt)
         }
@@ -108,5 +123,7 @@ pub(crate) fn duration_ms(frame: &Frame, job: &Job) -> Option<u64> {
     let previous = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.fence);
     let run = job.run.as_ref().filter(|run| Some(run.fence) != previous)?;
     let end = job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
-    (job.status != Status::Pending).then(|| end.since(run.started_ms))
+    // The end of an attempt that led to a wait is not recorded.
+    let includes_wait = job.status == Status::Cancelled && job.is_sealed();
+    (job.status != Status::Pending && !includes_wait).then(|| end.since(run.started_ms))
 }

@@ -80,6 +80,11 @@ pub(crate) fn to_group(frame: &Frame, queue: &QueueName, group: &GroupName) -> M
     html! { a href=(list_url(frame, &group_terms(queue, group))) { bdi { (group) } } }
 }
 
+/// Links to an owner's jobs.
+pub(crate) fn to_owner(frame: &Frame, owner: &GroupName) -> Markup {
+    html! { a href=(list_url(frame, &Terms::default().with("owner", owner))) { bdi { (owner) } } }
+}
+
 /// Links to a worker's jobs.
 pub(crate) fn to_worker(frame: &Frame, worker: &WorkerId) -> Markup {
     html! { a href=(list_url(frame, &Terms::default().with("worker", worker))) { (worker) } }

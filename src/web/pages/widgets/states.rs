@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::queue::job::Job;
 use crate::types::QueueName;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{State, StateCounts};
@@ -10,6 +11,15 @@ use crate::web::pages::widgets::links::status_url;
 
 pub(crate) fn state_badge(state: State) -> Markup {
     badge(state.name(), state.label())
+}
+
+/// Like [`state_badge`], but tells a durable wait or sleep from the other scheduled jobs.
+pub(crate) fn job_badge(job: &Job) -> Markup {
+    match job.awaited_signal() {
+        Some((_, true)) => badge(State::Scheduled.name(), "Sleeping"),
+        Some((_, false)) => badge(State::Scheduled.name(), "Waiting"),
+        None => state_badge(State::from_job(job)),
+    }
 }
 
 /// Renders a bar with one segment for each tone and count. A small segment is widened to 2%, so

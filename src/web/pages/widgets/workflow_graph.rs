@@ -11,11 +11,11 @@ use crate::queue::job::Job;
 use crate::queue::query::workflow::status_counts;
 use crate::types::JobId;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::search::{Node, State, Terms, failure, urgency};
+use crate::web::pages::search::{Node, Terms, failure, urgency};
 use crate::web::pages::widgets::body::job_preview;
 use crate::web::pages::widgets::display::{format_count, format_job_count, number, short_id};
 use crate::web::pages::widgets::links::{job_url, workflow_jobs_url};
-use crate::web::pages::widgets::states::{stacked_bar, state_badge};
+use crate::web::pages::widgets::states::{job_badge, stacked_bar};
 
 /// A stage with more jobs shows counts instead.
 const LISTED_MAX: usize = 5;
@@ -146,7 +146,7 @@ fn job_line(frame: &Frame, job: &Job) -> Markup {
     html! {
         li data-key=(job.id) {
             a .line href=(job_url(frame, job.id)) {
-                (state_badge(State::from_job(job))) " "
+                (job_badge(job)) " "
                 code { @if preview.is_empty() { (short_id(job.id)) } @else { (preview) } }
             }
             @if job.ended_while_waiting() { div .line .detail { "Did not run" } }

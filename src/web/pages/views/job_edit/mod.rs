@@ -6,7 +6,7 @@ use crate::jobs::access::Right;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
-use crate::queue::job::{Job, Kind};
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
@@ -25,7 +25,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
         let title = title(frame, job).ok_or_else(|| {
             Refusal::failed_precondition(format!(
                 "job {id} cannot be edited: it must be pending, failed or cancelled, and a \
-                 command needs a token that allows commands"
+                 command needs a token that allows commands, and that is its owner's or an admin's"
             ))
         })?;
         Ok(content(seen.machine, frame, job, title))
@@ -35,8 +35,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
 
 /// Returns the form's title, if the viewer can correct this job.
 pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
-    let is_allowed = frame.allows(Right::Submit)
-        && (job.kind == Kind::Payload || frame.may_submit_command_jobs());
+    let is_allowed = frame.may_change(job);
     match job.status {
         Status::Pending => is_allowed.then_some("Edit"),
         Status::Failed | Status::Cancelled => is_allowed.then_some("Edit and retry"),
@@ -59,13 +58,17 @@ fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> 
     let (options, size, is_stale) =
         (example.options(), example.size(), machine.has_stale_work(job));
     let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
-    let fields = [
+    let mut fields = vec![
         ("need", "Needs (NAME=AMOUNT)", size.needs.to_string(), "none"),
         ("slots", "Slots", size.slots().to_string(), "1"),
         ("job-timeout", "Timeout", options.timeout_ms.map(format_ms).unwrap_or_default(), "none"),
         ("priority", "Priority (0 to 9)", options.priority.to_string(), "5"),
         ("tag", "Tags", tags.join(" "), "none"),
     ];
+    if job.is_array() {
+        let limit = job.options().array_limit().map(|it| it.to_string()).unwrap_or_default();
+        fields.push(("array-limit", "Elements at once", limit, "no limit"));
+    }
     let body = html! {
         (breadcrumb(
             frame, &format!("jobs/{}", job.id), &format!("Job {}", short_id(job.id)), title

@@ -15,7 +15,7 @@ use crate::queue::job::Job;
 use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
-use crate::web::pages::actions::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
+use crate::web::pages::actions::{CANCEL_WORKFLOW, Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, Tab, render_page};
 use crate::web::pages::search::{Terms, outline, urgency};
 use crate::web::pages::widgets::buttons::{confirm_button, primary_confirm_button};
@@ -89,7 +89,7 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
         div .title {
             h1 { (name) }
             (status_summary(counts, !graph.stale.is_empty()))
-            @if !graph.is_too_large { (actions(frame, id, counts)) }
+            @if !graph.is_too_large { (actions(frame, id, &graph.jobs)) }
         }
         @if graph.is_too_large {
             p .notice {
@@ -144,15 +144,17 @@ fn status_summary(counts: StatusCounts, is_stale: bool) -> Markup {
     }
 }
 
-fn actions(frame: &Frame, id: JobId, counts: StatusCounts) -> Markup {
-    let (id, retryable) = (id.to_string(), counts.failed + counts.cancelled);
-    let unfinished = counts.pending + counts.running;
+fn actions(frame: &Frame, id: JobId, jobs: &[&Job]) -> Markup {
+    let id = id.to_string();
+    let is_offered = |operation: Operation| {
+        jobs.iter().any(|job| frame.may_change(job) && operation.applies_to_job(job))
+    };
     html! {
         div .actions {
-            @if retryable > 0 {
+            @if is_offered(Operation::Retry) {
                 (primary_confirm_button(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
             }
-            @if unfinished > 0 {
+            @if is_offered(Operation::Cancel) {
                 (confirm_button(frame, "Cancel the rest", CANCEL_WORKFLOW, &[("id", &id)]))
             }
         }

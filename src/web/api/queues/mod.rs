@@ -1,5 +1,8 @@
 //! API routes that list queues and their groups, and change their rules.
 
+pub(super) mod exceptions;
+mod rules;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -7,13 +10,15 @@ use crate::format::json::{GroupRulesShape, GroupShape, QueueShape};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::groups::GroupRuleChange;
+use crate::queue::machine::Machine;
+use crate::queue::queues::Queue;
 use crate::replica::reads::from_image::queue_view;
 use crate::types::QueueName;
-use crate::web::api::queue_rules::RulesBody;
+use crate::web::api::queues::rules::RulesBody;
 use crate::web::api::responses::{Json, Read};
 use crate::web::reads;
 use crate::web::request::Call;
-use crate::wire::message::{LIST_QUEUES_MAX, Refusal};
+use crate::wire::message::{LIST_QUEUES_MAX, QueueView, Refusal};
 use crate::wire::rights;
 
 /// Default number of groups in a response.
@@ -38,11 +43,15 @@ pub(super) async fn list(mut call: Call) -> Result<Read<QueuesShape>, Refusal> {
         let queues = rest.by_ref().take(LIST_QUEUES_MAX);
         let queues: Vec<_> = queues.map(|(name, queue)| queue_view(name, queue)).collect();
         let next = rest.next().and_then(|_| queues.last().map(|last| last.name.to_string()));
-        let per_group = |name| machine.rules(name).map(|it| it.per_group).unwrap_or_default();
-        let queues = queues.iter().map(|it| QueueShape::new(it, per_group(&it.name))).collect();
+        let queues = queues.iter().map(|view| queue_shape(machine, view)).collect();
         Ok(QueuesShape { queues, next, index: Number(machine.applied_index().0) })
     })
     .await
+}
+
+fn queue_shape(machine: &Machine, view: &QueueView) -> QueueShape {
+    let groups = machine.groups(&view.name, 0);
+    QueueShape::new(view, groups.rules).with_exceptions(&groups.exceptions)
 }
 
 /// The busiest groups of a queue, and its rules for groups.
@@ -84,9 +93,10 @@ pub(super) async fn get(mut call: Call) -> Result<Read<QueueShape>, Refusal> {
     rights::check_queue(&call.pass, Some(&name))?;
     Read::new(&call.ctx, consistency, move |machine| {
         let missing = || Refusal::not_found(format!("queue {name} has no jobs and no rules"));
-        let queue = machine.queue(&name).ok_or_else(missing)?;
-        let per_group = machine.rules(&name).map(|it| it.per_group).unwrap_or_default();
-        Ok(QueueShape::new(&queue_view(&name, queue), per_group))
+        // A queue may have nothing but exceptions for its groups.
+        let unused = (!machine.groups(&name, 0).exceptions.is_empty()).then(Queue::default);
+        let queue = machine.queue(&name).or(unused.as_ref()).ok_or_else(missing)?;
+        Ok(queue_shape(machine, &queue_view(&name, queue)))
     })
     .await
 }

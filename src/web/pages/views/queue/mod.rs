@@ -1,5 +1,8 @@
 //! The page for one queue: its counts, groups, rules, charts, failures and newest jobs.
 
+mod groups;
+mod limits;
+
 use std::sync::Arc;
 
 use maud::{Markup, html};
@@ -11,7 +14,7 @@ use crate::types::QueueName;
 use crate::web::pages::charts::{BacklogHistory, Charts};
 use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
 use crate::web::pages::search::{JobFilter, StateCounts, Terms};
-use crate::web::pages::views::{failed, health, queue_groups, queue_limits};
+use crate::web::pages::views::{failed, health};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::links::{breadcrumb, list_url};
 use crate::web::pages::widgets::queue_table::{pause_or_resume_button, rule_badges};
@@ -46,8 +49,9 @@ pub(crate) async fn page(
             }
             (health::list(health::stuck_queue_finding(seen, frame, &name).as_slice()))
             (states::tiles(frame, &counts, Some(&name)))
-            (queue_groups::section(seen, frame, &name))
-            (queue_limits::section(frame, &name, &rules))
+            (groups::section(seen, frame, &name))
+            (limits::section(frame, &name, &rules))
+            (groups::exceptions(seen, frame, &name))
             (charts.render(seen, frame, Some(&name)))
             @if has_failures { (failed::by_cause(seen, frame, Some(&name))) }
             (newest_jobs(seen, frame, &name, counts.total()))

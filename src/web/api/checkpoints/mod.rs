@@ -1,5 +1,7 @@
 //! API routes that read and save a job's steps and cursors.
 
+pub(super) mod merged;
+
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,27 +9,34 @@ use serde::{Deserialize, Serialize};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::shapes::checkpoints::CheckpointShape;
+use crate::format::shapes::signals::SignalShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, JobId};
 use crate::web::api::jobs::Empty;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
-use crate::wire::message::{Refusal, Request};
+use crate::web::response::misplaced;
+use crate::wire::message::{Refusal, Reply, Request};
 
 /// A job's steps and cursors, in the order of their first saves.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Checkpoints")]
 pub(super) struct CheckpointsShape {
     checkpoints: Vec<CheckpointShape>,
+    /// The job's waits, and the signals that it has been sent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    signals: Vec<SignalShape>,
 }
 
 pub(super) async fn list(mut call: Call) -> Result<Json<CheckpointsShape>, Refusal> {
     let (id, fence) = (call.name()?, call.query.by("fence", values::number)?.map(Fence));
     call.query.end()?;
-    let all = call.client().request_checkpoints(Request::ReadCheckpoints { id, fence, name: None });
-    let checkpoints = all.await?.iter().map(CheckpointShape::with_value).collect();
-    Ok(Json::new(&CheckpointsShape { checkpoints }))
+    let read = Request::ReadCheckpoints { id, fence, name: None };
+    let Reply::Checkpoints(all) = call.ask(read).await? else { return Err(misplaced()) };
+    let checkpoints = all.checkpoints.iter().map(CheckpointShape::with_value).collect();
+    let signals = all.signals.iter().map(SignalShape::with_value).collect();
+    Ok(Json::new(&CheckpointsShape { checkpoints, signals }))
 }
 
 /// The result of a step.

@@ -14,7 +14,7 @@ use crate::wire::message::Refusal;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "QueueRules", extend("minProperties" = 1))]
-pub(super) struct RulesBody {
+pub(in crate::web::api) struct RulesBody {
     /// Stop assigning jobs. `false` also ends a drain.
     #[schemars(with = "bool")]
     paused: Option<bool>,
@@ -52,7 +52,7 @@ pub(super) struct Changes {
 }
 
 /// Distinguishes `null` from an omitted key.
-fn deserialize_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(super) fn deserialize_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
@@ -61,7 +61,7 @@ fn deserialize_present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = r#"expected "100/1m", {"count": 100, "per_ms": 60000} or null"#)]
 #[schemars(inline)]
-enum RateBody {
+pub(super) enum RateBody {
     Object(Rate),
     /// A count and a period, such as `100/1m`.
     Text(String),
@@ -130,12 +130,15 @@ impl RulesBody {
     }
 }
 
-fn validate(key: &str, change: Result<QueueChange, String>) -> Result<QueueChange, Refusal> {
+pub(super) fn validate(
+    key: &str,
+    change: Result<QueueChange, String>,
+) -> Result<QueueChange, Refusal> {
     let change = change.and_then(|change| change.fault().map_or(Ok(change), Err));
     change.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }
 
-fn rate_change(rate: Option<RateBody>) -> Result<QueueChange, String> {
+pub(super) fn rate_change(rate: Option<RateBody>) -> Result<QueueChange, String> {
     match rate {
         None => Ok(QueueChange::Rate(None)),
         Some(RateBody::Object(rate)) => Ok(QueueChange::Rate(Some(rate))),

@@ -1,4 +1,4 @@
-//! Lists the groups of a queue that have the most unfinished jobs.
+//! Lists the groups of a queue that have the most unfinished jobs, or rules of their own.
 
 use maud::{Markup, html};
 
@@ -8,6 +8,7 @@ use crate::types::QueueName;
 use crate::web::pages::layout::{Frame, PageState};
 use crate::web::pages::widgets::display::{badge, format_count, meter, number};
 use crate::web::pages::widgets::links::{group_terms, list_url, to_group};
+use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUPS_SHOWN: usize = 10;
 
@@ -27,11 +28,35 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) ->
                         th .end { "Running" } th { "Limited by" }
                     } }
                     tbody data-hold { @for group in &groups.busiest {
-                        (row(frame, queue, groups.rules, group, pending))
+                        @let rules = seen.machine.rules_of_group(queue, &group.name);
+                        (row(frame, queue, rules, group, pending))
                     } }
                 } }
             }
         }
+    }
+}
+
+/// Lists the groups that have their own limit or rate.
+pub(super) fn exceptions(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) -> Markup {
+    let all = seen.machine.groups(queue, 0).exceptions;
+    let cell = |label: &str, is_own: bool, value: Option<String>| {
+        html! { td .dim[!is_own] data-label=(label) {
+            @if is_own { (value.as_deref().unwrap_or("no limit")) } @else { "as for all groups" }
+        } }
+    };
+    html! {
+        @if !all.is_empty() { section #exceptions {
+            h2 { "Groups with their own limits" }
+            div .table .tall tabindex="0" { table .cards {
+                thead { tr { th { "Group" } th { "Concurrency" } th { "Rate" } } }
+                tbody { @for own in &all { tr data-key=(own.group) {
+                    td .main { strong { (to_group(frame, queue, &own.group)) } }
+                    (cell("concurrency", own.overrides_limit, own.limit.map(|it| it.to_string())))
+                    (cell("rate", own.overrides_rate, own.rate.map(rate_text)))
+                } } }
+            } }
+        } }
     }
 }
 

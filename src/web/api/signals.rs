@@ -1,0 +1,114 @@
+//! API routes that send a signal to a job, and that make a running attempt wait for one.
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::de::{Error, IgnoredAny};
+
+use crate::format::number::Number;
+use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
+use crate::jobs::signals::{WaitRequest, invalid_signal_error};
+use crate::types::{Fence, JobId};
+use crate::web::api::handler::Input;
+use crate::web::api::json_payloads::member_text;
+use crate::web::api::responses::Json;
+use crate::web::request::{Call, parse_json};
+use crate::web::response::misplaced;
+use crate::wire::message::{Refusal, Reply, Request};
+
+/// A signal for a job.
+#[derive(JsonSchema)]
+#[schemars(rename = "SendSignal", deny_unknown_fields)]
+pub(super) struct SendBody {
+    /// The name that the job waits for.
+    name: String,
+    /// Any JSON value of up to 16 KiB, by default `null`. A command receives it as text, and a
+    /// string without its quotes.
+    #[schemars(with = "Option<serde_json::Value>")]
+    value: Bytes,
+}
+
+impl Input for SendBody {
+    async fn read(call: &mut Call) -> Result<Self, Refusal> {
+        call.parse_object_with(parse_signal).await
+    }
+}
+
+/// Takes the value as text, so that numbers keep their digits.
+fn parse_signal(body: &[u8]) -> serde_json::Result<SendBody> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Outline {
+        name: String,
+        value: Option<IgnoredAny>,
+    }
+
+    let Outline { name, value } = parse_json(body)?;
+    let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
+    let value = value.and_then(|_| member_text(text, "value")).unwrap_or("null");
+    Ok(SendBody { name, value: without_whitespace(value) })
+}
+
+/// Compacts valid JSON, so that a repeated signal matches however it was indented.
+fn without_whitespace(json: &str) -> Bytes {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let kept = json.bytes().filter(|byte| {
+        is_in_string ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_in_string || !byte.is_ascii_whitespace()
+    });
+    kept.collect()
+}
+
+pub(super) async fn send(call: Call, body: SendBody) -> Result<Json<SignalReceiptShape>, Refusal> {
+    let id: JobId = call.name()?;
+    call.query.end()?;
+    if let Some(fault) = invalid_signal_error(&body.name, body.value.len()) {
+        return Err(Refusal::invalid(fault));
+    }
+    let request = Request::SendSignal { id, name: body.name, value: body.value, json: true };
+    let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
+    Ok(Json::new(&SignalReceiptShape::from(receipt)))
+}
+
+/// A running attempt's wait or sleep.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "WaitForSignal")]
+pub(super) struct WaitBody {
+    /// The running attempt's fence.
+    fence: Number,
+    /// 1 to 128 bytes, and unique among the job's waits.
+    name: String,
+    /// The time limit, which counts from the first request for this name.
+    timeout_ms: Number,
+    /// The job sleeps, and expects no signal.
+    #[serde(default)]
+    sleep: bool,
+    /// Withdraw the attempt at once if the wait is open.
+    #[serde(default)]
+    stop: bool,
+    /// A random number that stays the same when this request is resent. With it, a second use of
+    /// the name in one attempt is rejected.
+    call: Option<Number>,
+}
+
+pub(super) async fn wait_for(call: Call, body: WaitBody) -> Result<Json<SignalShape>, Refusal> {
+    let wait = WaitRequest {
+        job: call.name()?,
+        fence: Fence(body.fence.0),
+        name: body.name.into(),
+        timeout_ms: body.timeout_ms.0,
+        sleep: body.sleep,
+        stop: body.stop,
+        call: body.call.map_or(0, |number| number.0),
+    };
+    call.query.end()?;
+    if let Some(fault) = wait.validation_error() {
+        return Err(Refusal::invalid(fault));
+    }
+    let Reply::WaitState(signal) = call.ask(Request::WaitForSignal(Box::new(wait))).await? else {
+        return Err(misplaced());
+    };
+    Ok(Json::new(&SignalShape::with_value(&signal)))
+}
