@@ -410,18 +410,6 @@ impl Machine {
     /// on disk are read. An unreadable payload yields the job's id as an error, and makes the image
     /// unusable.
     pub fn parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
-        let header = Header {
-            version: version_of(self.level),
-            applied: self.applied,
-            now: self.now,
-            limits: self.limits,
-            next_sequence: self.next_sequence,
-            next_ending: self.next_finish_order,
-            dead_dropped: self.dead_dropped,
-            crons_fired: self.crons_fired,
-            digests: self.digests(),
-            starts_clean: self.starts_clean,
-        };
         let trailer = Trailer {
             jobs: self.jobs.len() as u64,
             workers: self.registry.len(),
@@ -492,7 +480,7 @@ impl Machine {
             Some(encode_part(FORGOTTEN, &group.collect::<Vec<_>>()))
         });
         let keys = Arc::clone(&self.keys);
-        std::iter::once(encode_part(HEADER, &header))
+        std::iter::once(encode_part(HEADER, &self.image_header()))
             .chain(groups)
             .chain(
                 encode_token_records(&keys).into_iter().map(|record| Ok(Part::from_record(record))),
@@ -513,6 +501,21 @@ impl Machine {
             .chain(keys.has_recorded_owners().then(|| encode_part(OWNERS, &keys.records_owners())))
             .chain(chunked_parts(EXCEPTIONS, self.exception_records()))
             .chain(std::iter::once_with(move || encode_part(TRAILER, &trailer)))
+    }
+
+    fn image_header(&self) -> Header {
+        Header {
+            version: version_of(self.level),
+            applied: self.applied,
+            now: self.now,
+            limits: self.limits,
+            next_sequence: self.next_sequence,
+            next_ending: self.next_finish_order,
+            dead_dropped: self.dead_dropped,
+            crons_fired: self.crons_fired,
+            digests: self.digests(),
+            starts_clean: self.starts_clean,
+        }
     }
 
     fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
