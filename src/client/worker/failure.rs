@@ -4,8 +4,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use crate::client::clock;
-use crate::client::worker::context::Context;
 use crate::client::worker::redaction::redact;
+use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
 
 /// Maximum number of causes in a failure's message.
@@ -86,25 +86,13 @@ impl Failure {
         Self { next: self.next.with_counts_flag(true).unwrap_or(self.next), ..self }
     }
 
-    /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
-    /// free, so the worker counts the attempts itself.
-    pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
-        let Some(ms) = self.next.retry_after_ms().filter(|_| self.next.is_delay_using_attempt())
-        else {
-            return self;
-        };
-        let next = if job.retries_left() == 0 {
-            NextStep::Final
-        } else if job.supports_counted_delays() {
-            self.next
-        } else if job.attempts_without_progress() > job.retries() {
-            NextStep::Final
-        } else if self.next.holds_group() {
-            NextStep::HoldGroup(ms)
-        } else {
-            NextStep::RetryAfter(ms)
-        };
+    pub(super) fn with_next(self, next: NextStep) -> Self {
         Self { next, ..self }
+    }
+
+    /// Returns what the worker reports. An oversized message is truncated.
+    pub(super) fn into_report(self) -> (Verdict, NextStep) {
+        (Verdict::failed(self.message), self.next)
     }
 
     fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {

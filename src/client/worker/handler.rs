@@ -17,12 +17,11 @@ use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker::scope::Caller;
 use crate::jobs::job::attempt::Attempt;
-use crate::jobs::job::{Body, ERROR_BYTES_MAX, Verdict, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Body, Verdict, WORKER_SLOTS_MAX};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
 use crate::tasks::Pool;
 use crate::types::QueueName;
-use crate::wire::refusal::truncate;
 
 /// A thread for each slot of the largest worker, and as many for abandoned handlers.
 const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
@@ -163,6 +162,30 @@ fn failure(error: impl HandlerError, context: &Context) -> Failure {
     error.into_failure().adapt_to_cluster_level(context)
 }
 
+impl Failure {
+    /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
+    /// free, so the worker counts the attempts itself.
+    pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
+        let Some(ms) =
+            self.next().retry_after_ms().filter(|_| self.next().is_delay_using_attempt())
+        else {
+            return self;
+        };
+        let next = if job.retries_left() == 0 {
+            NextStep::Final
+        } else if job.supports_counted_delays() {
+            self.next()
+        } else if job.attempts_without_progress() > job.retries() {
+            NextStep::Final
+        } else if self.next().holds_group() {
+            NextStep::HoldGroup(ms)
+        } else {
+            NextStep::RetryAfter(ms)
+        };
+        self.with_next(next)
+    }
+}
+
 /// An oversized result fails the attempt, because a partial result is worse than none.
 fn check_result_size(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
     if output.len() <= limit {
@@ -177,15 +200,17 @@ fn check_result_size(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
 
 /// Converts a handler's result to a verdict. An oversized error is truncated.
 pub(super) fn to_verdict(handled: Result<Bytes, Failure>) -> AttemptResult {
-    let next = handled.as_ref().err().map(Failure::next).unwrap_or_default();
-    let (completed, output, error) = match handled {
-        Ok(output) => (true, output, None),
-        Err(error) => {
-            (false, Bytes::new(), Some(truncate(error.message(), ERROR_BYTES_MAX).to_owned()))
-        }
-    };
-    let layout = Layout::NONE;
-    (Verdict { completed, exit_code: None, output, output_cut: false, error, layout }, next)
+    handled.map_or_else(Failure::into_report, |output| {
+        let verdict = Verdict {
+            completed: true,
+            exit_code: None,
+            output,
+            output_cut: false,
+            error: None,
+            layout: Layout::NONE,
+        };
+        (verdict, NextStep::Usual)
+    })
 }
 
 /// Logs where the handler panicked, if that is known, and returns the attempt's failure.
@@ -212,8 +237,8 @@ mod tests {
     use crate::client::inputs::InputSource;
     use crate::client::moment::Moment;
     use crate::client::worker::context::{Abandoned, ContextHandle, Lease};
-    use crate::jobs::job::OUTPUT_BYTES_MAX;
     use crate::jobs::job::attempt::JobDetails;
+    use crate::jobs::job::{ERROR_BYTES_MAX, OUTPUT_BYTES_MAX};
     use crate::tasks;
     use crate::types::{Fence, JobId};
 

@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::client::clock;
-use crate::client::worker::handler::to_verdict;
+use crate::client::worker::failure::Failure;
 use crate::client::worker::seal::Seal;
 use crate::client::worker_protocol::Steps;
 use crate::jobs::job::Verdict;
@@ -123,7 +123,7 @@ impl Scope {
     /// Takes the outcome of a handler that has returned. The caller must end the attempt.
     pub(super) fn take_outcome(&self) -> Option<(Verdict, NextStep)> {
         let returned = self.state().outcome.take()?;
-        Some(self.seal.outcome().map_or(returned, |failure| to_verdict(Err(failure))))
+        Some(self.seal.outcome().map_or(returned, Failure::into_report))
     }
 
     /// Attributes the steps that `code` calls to `caller`.
