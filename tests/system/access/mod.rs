@@ -2,5 +2,6 @@
 
 mod commands;
 mod node_states;
+mod owners;
 mod proxies;
 mod revocation;
