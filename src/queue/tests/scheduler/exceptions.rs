@@ -4,7 +4,7 @@ use crate::jobs::command::{Command, Outcome, QueueOutcome};
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::Rate;
-use crate::queue::index::group_exceptions::EXCEPTIONS_MAX;
+use crate::queue::index::sharing::group_exceptions::EXCEPTIONS_MAX;
 use crate::queue::snapshot::image::{EXCEPTIONS, ImageError};
 use crate::queue::tests::builders::command_with;
 use crate::queue::tests::rig::{NONE, Rig, restore};

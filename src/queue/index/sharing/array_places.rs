@@ -77,7 +77,7 @@ impl ArrayPlaces {
     }
 
     /// Adds or removes an array or an element. Ignores other jobs.
-    pub(super) fn count(&mut self, job: &Job, is_added: bool) {
+    pub(in crate::queue::index) fn count(&mut self, job: &Job, is_added: bool) {
         if let Some(limit) = job.options().array_limit() {
             self.change(job.id, |places| places.limit = is_added.then_some(limit));
         }
@@ -99,7 +99,12 @@ impl ArrayPlaces {
     }
 
     /// Counts the stopping attempt of a batch's member, if that member is an element.
-    pub(super) fn count_stopping(&mut self, batch: JobId, job: JobId, change: fn(u64) -> u64) {
+    pub(in crate::queue::index) fn count_stopping(
+        &mut self,
+        batch: JobId,
+        job: JobId,
+        change: fn(u64) -> u64,
+    ) {
         if is_element_id(batch, job) {
             self.change(batch, |places| places.active = change(places.active));
         }

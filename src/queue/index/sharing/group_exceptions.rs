@@ -41,7 +41,7 @@ impl GroupExceptions {
     }
 
     /// Changes a group's exception, or returns an error message.
-    pub(super) fn change(
+    pub(in crate::queue::index) fn change(
         &mut self,
         queue: &QueueName,
         group: &GroupName,
@@ -78,12 +78,12 @@ impl GroupExceptions {
         Ok(())
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::queue::index) fn bytes(&self) -> u64 {
         self.all.len() as u64 * RULES_BYTES
     }
 
     /// Returns the contribution to the digest.
-    pub(super) fn digest_sum(&self) -> u128 {
+    pub(in crate::queue::index) fn digest_sum(&self) -> u128 {
         self.sum.value()
     }
 }

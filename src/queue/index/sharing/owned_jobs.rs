@@ -36,7 +36,7 @@ impl OwnedJobs {
         rest.map_while(move |(key, _)| (key.0 == *queue && key.1 == *owner).then_some(&key.2))
     }
 
-    pub(super) fn count(&mut self, job: &Job, is_added: bool) {
+    pub(in crate::queue::index) fn count(&mut self, job: &Job, is_added: bool) {
         let Some(owner) = job.sharing_owner() else { return };
         if job.status == Status::Pending {
             adjust_count(&mut self.pending, job.queue.clone(), is_added);
