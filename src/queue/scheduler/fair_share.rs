@@ -5,6 +5,7 @@
 //!
 //! - A reservation that has kept another job from starting comes first until its job starts. It
 //!   would otherwise lose what it has collected, because the other owners' counts fall meanwhile.
+//!   It yields to a less busy owner whose job is at least as large, because nothing is lost then.
 //! - A large job keeps its turn whatever the counts, unless its owner already runs a similar one.
 
 use crate::jobs::resources::Size;
@@ -61,6 +62,11 @@ pub(super) fn first_contender<'a, 'b>(
 ) -> Option<&'b Contender<'a>> {
     let owners = || all.iter().filter(|it| it.job.sharing_owner().is_some());
     let firm = owners().filter(|it| memory.has_firm_reservation(it.job.id)).min_by_key(|it| it.key);
+    let firm = firm.map(|firm| {
+        let size = firm.job.size();
+        let heirs = owners().filter(|it| it.active < firm.active && it.job.size().covers(&size));
+        heirs.min_by_key(|it| (it.active, it.key)).unwrap_or(firm)
+    });
     let owner = firm.or_else(|| {
         let least_busy = owners().min_by_key(|it| (it.active, it.key))?;
         let large = owners().filter(|it| it.keeps_turn_before(least_busy, machine));

@@ -99,6 +99,17 @@ fn newcomer_gets_the_next_device_unless_a_priority_is_higher() {
 }
 
 #[test]
+fn newcomer_takes_over_the_reservation_of_an_equal_job() {
+    let fleet = &mut lab(5, 2);
+    submit(fleet, "ann", 4, gpus(1));
+    fleet.start();
+    submit(fleet, "eve", 4, Options::default());
+    assert_eq!(fleet.start(), [5, 6], "the last slot is reserved");
+    let new = submit(fleet, "bob", 1, gpus(1));
+    assert_eq!(finish_one(fleet, "ann"), [new]);
+}
+
+#[test]
 fn job_that_needs_all_devices_starts_although_its_owner_is_busiest() {
     for (other_jobs, ends_together) in [(0, false), (2, false), (6, false), (6, true)] {
         let fleet = &mut lab(16, 4);
