@@ -9,6 +9,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Options;
 use crate::phrases::WRONG_STATUS;
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::JobId;
 
@@ -36,7 +37,7 @@ impl Machine {
             let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
         }
-        if correction.array_limit.is_some() && !job.is_array() && self.array_of(job).is_none() {
+        if !self.accepts_array_limit(job, correction) {
             return Err(ChangeError::Rejected(
                 "the job is not an array: omit array-limit, or specify the id of an array".into(),
             ));
@@ -65,5 +66,15 @@ impl Machine {
             });
         });
         Ok(())
+    }
+
+    /// An element ignores the limit, because one correction may list it together with its array.
+    /// It rejects a correction that would then have no effect at all.
+    fn accepts_array_limit(&self, job: &Job, correction: &Correction) -> bool {
+        let Some(limit) = correction.array_limit.filter(|_| !job.is_array()) else { return true };
+        let others = Correction { array_limit: None, ..correction.clone() };
+        self.array_of(job).is_some_and(|array| {
+            !others.is_empty() || array.options().array_limit().unwrap_or(0) == limit
+        })
     }
 }

@@ -43,9 +43,9 @@ fn rig_with_array(size: u32, limit: u32, options: impl Fn(u64) -> Options) -> Ri
     rig
 }
 
-fn set_limit(rig: &mut Rig, job: u64, limit: u32) -> bool {
+fn set_limit(rig: &mut Rig, job: JobId, limit: u32) -> bool {
     let correction = Box::new(Correction { array_limit: Some(limit), ..Correction::default() });
-    rig.apply(Command::UpdateJobs(vec![id(job)], correction, false))
+    rig.apply(Command::UpdateJobs(vec![job], correction, false))
         == Outcome::JobsChanged(vec![Ok(())])
 }
 
@@ -97,16 +97,16 @@ fn retried_and_stopping_elements_obey_the_limit() {
 #[test]
 fn update_adds_raises_lowers_and_removes_the_limit() {
     let rig = &mut rig_with_array(1000, 0, with_retry);
-    assert!(try_assign(rig, 0) && set_limit(rig, ARRAY, 1));
+    assert!(try_assign(rig, 0) && set_limit(rig, id(ARRAY), 1));
     assert!(!try_assign(rig, 1), "the limit applies before every element is held");
     rig.restore();
     assert_eq!(rig.apply_due_work(), 2);
-    assert!(set_limit(rig, ARRAY, 3));
+    assert!(set_limit(rig, id(ARRAY), 3));
     assert_eq!(start(rig), [1, 2]);
-    assert!(set_limit(rig, ARRAY, 2));
+    assert!(set_limit(rig, id(ARRAY), 2));
     report(rig, 0, true);
     assert_eq!(start(rig), NONE);
-    assert!(set_limit(rig, ARRAY, 0));
+    assert!(set_limit(rig, id(ARRAY), 0));
     assert_eq!(rig.apply_due_work(), 3);
     assert_eq!((start(rig).len(), rig.machine.counts().held), (6, 1));
 }
@@ -118,7 +118,8 @@ fn limit_is_positive_and_only_for_arrays() {
         assert!(matches!(rig.submit(job), SubmitOutcome::Invalid(_)));
     }
     rig.submit_commands([2]);
-    assert!(!set_limit(rig, 2, 1));
+    assert!(!set_limit(rig, id(2), 1));
+    assert!(!set_limit(&mut rig_with_array(3, 1, with_retry), element(1), 2));
 }
 
 #[test]
@@ -217,7 +218,7 @@ proptest! {
                 2 => _ = rig.apply(Command::CancelJob(vec![element(at)])),
                 3 => _ = rig.apply(Command::RetryJob(vec![element(at)])),
                 4 => rig.advance_clock(2000),
-                5 if set_limit(rig, ARRAY, limit) => limits[2] = limit,
+                5 if set_limit(rig, id(ARRAY), limit) => limits[2] = limit,
                 6 => {
                     let change = ExceptionChange::Limit((limit > 0).then_some(limit));
                     prop_assert!(change_exception(rig, "0", change));
@@ -230,7 +231,7 @@ proptest! {
                 prop_assert!(limit == 0 || after <= before.max(limit as usize));
             }
         }
-        set_limit(rig, ARRAY, 1);
+        set_limit(rig, id(ARRAY), 1);
         let rig = &mut rig.clone().unchecked();
         for _ in 0..16 {
             (0..8).for_each(|at| report(rig, at, true));
