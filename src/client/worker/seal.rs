@@ -17,6 +17,14 @@ struct State {
     open_wait: Option<String>,
     /// The first final error beside that call or wait. It outranks the wait.
     final_error: Option<Failure>,
+    /// The error of a wait that could not be made.
+    rejection: Option<Failure>,
+}
+
+impl State {
+    fn unwinding_error(&self) -> Option<Failure> {
+        self.rejection.clone().or_else(|| self.open_wait.as_deref().map(suspension))
+    }
 }
 
 impl Seal {
@@ -30,8 +38,8 @@ impl Seal {
             state.final_error.get_or_insert_with(|| error.clone());
             return Err(error);
         }
-        if let Some(open) = &state.open_wait {
-            return Err(suspension(open));
+        if let Some(error) = state.unwinding_error() {
+            return Err(error);
         }
         (state.has_call, state.final_error) = (true, None);
         Ok(())
@@ -47,13 +55,21 @@ impl Seal {
         suspension(name)
     }
 
+    /// Seals the attempt with a wait's error, so that a handler which ignores it skips no wait.
+    pub(super) fn reject(&self, error: &Failure) {
+        let mut state = self.state();
+        if state.unwinding_error().is_none() {
+            (state.rejection, state.final_error) = (Some(error.clone()), None);
+        }
+    }
+
     pub(super) fn open_wait(&self) -> Option<String> {
         self.state().open_wait.clone()
     }
 
     /// Returns the failure that unwinds the handler, if the attempt is sealed.
     pub(super) fn suspension(&self) -> Option<Failure> {
-        self.state().open_wait.as_deref().map(suspension)
+        self.state().unwinding_error()
     }
 
     pub(super) fn record_step_error(&self, error: &Failure) {

@@ -61,7 +61,8 @@ impl Context {
     /// # Errors
     /// The suspension. A final failure if the value does not match `T`, if the name is invalid or
     /// was already awaited in this attempt, inside a step, during another wait, or in an
-    /// at-most-once job. While the cluster is unavailable, the call waits.
+    /// at-most-once job. A wait that cannot be made fails the attempt, even if its error is
+    /// ignored. While the cluster is unavailable, the call waits.
     pub async fn wait_for<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -90,6 +91,14 @@ impl Context {
 
     /// Returns the signal's value, or `None` after the deadline.
     async fn wait(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
+        self.find_outcome(wait).await.inspect_err(|error| {
+            if !self.is_abandoned() && !self.scope().has_returned() {
+                self.scope().seal().reject(error);
+            }
+        })
+    }
+
+    async fn find_outcome(&self, wait: WaitRequest) -> Result<Option<Bytes>, Failure> {
         if let Some(why) = self.misuse_error(&wait) {
             return Err(Failure::final_(why));
         }
@@ -272,6 +281,18 @@ mod tests {
             });
             assert_eq!((next, attempt.saved::<()>("slow")), (expected, result.ok()));
         }
+    }
+
+    #[test]
+    fn ignored_rejection_starts_nothing_and_fails_the_attempt() {
+        let (verdict, next) = report(&first_attempt().signal("a", &()), async |job| {
+            job.sleep("a", DAY).await.unwrap();
+            let rejection = Err(job.sleep("a", DAY).await.unwrap_err());
+            assert_eq!(step(&job, "pay").await, rejection);
+            assert_eq!(job.sleep("b", DAY).await, rejection);
+            Ok(())
+        });
+        assert_eq!((verdict.completed, next), (false, NextStep::Final));
     }
 
     #[test]
