@@ -2,10 +2,9 @@
 
 use std::{fs, iter};
 
-use rustix::process::{Pid, Signal, getppid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
-use crate::types::{Fence, JobId};
-use crate::worker::proc::{self, ENV_FENCE, ENV_JOB_ID};
+use crate::worker::proc::{self, ENV_FENCE, ENV_JOB_ID, stat};
 use crate::worker::steps::RUNNING_NAME;
 
 /// Maximum number of ancestors that are examined.
@@ -16,17 +15,21 @@ pub(crate) struct Script(Vec<Pid>);
 
 impl Script {
     /// Uses each process's initial environment, which excludes the worker, and a shell in which a
-    /// user has set the variables by hand.
-    pub(crate) fn of_attempt((job, fence): (JobId, Fence)) -> Self {
-        let wanted = [format!("{ENV_JOB_ID}={job}"), format!("{ENV_FENCE}={fence}")];
-        let is_in_attempt = |pid: &Pid| {
-            let path = format!("/proc/{}/environ", pid.as_raw_nonzero());
-            let variables = fs::read(path).unwrap_or_default();
-            let variables = || variables.split(|byte| *byte == 0);
-            wanted.iter().all(|wanted| variables().any(|it| it == wanted.as_bytes()))
+    /// user has set the variables by hand. This process may lack them, as under `env -i`.
+    pub(crate) fn enclosing() -> Self {
+        let attempt_of = |pid: Pid| {
+            let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).ok()?;
+            let value = |name: &str| {
+                let mut all = variables.split(|byte| *byte == 0);
+                all.find_map(|it| it.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+            };
+            Some((pid, [value(ENV_JOB_ID)?.to_vec(), value(ENV_FENCE)?.to_vec()]))
         };
-        let ancestors = iter::successors(getppid(), |pid| Pid::from_raw(proc::stat(*pid)?.parent));
-        Self(ancestors.take(ANCESTORS_MAX).filter(is_in_attempt).collect())
+        let processes = iter::successors(Some(getpid()), |it| Pid::from_raw(stat(*it)?.parent));
+        let found: Vec<_> = processes.take(ANCESTORS_MAX).filter_map(attempt_of).collect();
+        let nearest = found.first().map(|(_, attempt)| attempt);
+        let own = found.iter().filter(|(pid, it)| *pid != getpid() && Some(it) == nearest);
+        Self(own.map(|(pid, _)| *pid).collect())
     }
 
     pub(crate) fn is_inside_step(&self) -> bool {

@@ -127,7 +127,7 @@ fn wait(
         let attempt = OwnAttempt { session, id: (job, fence) };
         attempt.fail_permanently(format!("stopping the script at {name:?}: {why}"))
     };
-    if Script::of_attempt((job, fence)).is_inside_step() {
+    if Script::enclosing().is_inside_step() {
         return Err(fail("a wait cannot be inside a step; move it between two steps"));
     }
     let call = fastrand::u64(1..);
@@ -159,9 +159,7 @@ fn block_until_stopped() -> ! {
 
 /// Kills the calling script after a wait has failed. Without `set -e`, it would skip the wait.
 pub(in crate::cli) fn kill_script() {
-    if let Ok(attempt) = own_attempt("wait-for") {
-        Script::of_attempt(attempt).kill();
-    }
+    Script::enclosing().kill();
 }
 
 pub(in crate::cli) fn send(args: &SendArgs, session: &Session, out: &mut Out) -> Outcome {

@@ -93,6 +93,7 @@ fn impossible_wait_stops_the_script_and_fails_the_job() {
         ("--at-most-once", "raftq wait-for a --within 1d | (cat; touch skipped)", "once"),
         ("--retries=3", "raftq sleep a 0s; raftq sleep a 1d", "stopping the script"),
         ("--retries=3", "raftq step s -- sh -c 'raftq sleep a 1d; touch skipped'", "inside a step"),
+        ("--retries=0", "env -i \"$(command -v raftq)\" sleep a 1d", "is not set"),
         ("--retries=0", "raftq --timeout 1m wait-for a", "--within"),
         ("--retries=0", "raftq sleep a \"$UNSET\"", "DUR"),
     ] {
