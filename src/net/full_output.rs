@@ -125,9 +125,10 @@ fn output_from_replicated_state(
     from: u64,
 ) -> Result<(FullOutput, bool), Refusal> {
     let past = job.extra.iter().flat_map(|it| &it.past).find(|it| Some(it.fence) == fence);
+    let sealed = fence.and_then(|fence| job.sealed_attempt(fence)).map(|(number, _)| number);
     let mut output = FullOutput {
         status: job.status,
-        attempt: past.map_or(job.attempt, |past| past.attempt),
+        attempt: sealed.or(past.map(|past| past.attempt)).unwrap_or(job.attempt),
         fence,
         worker: fence.and_then(|fence| job.worker_with_output_of(fence)).cloned(),
         from,

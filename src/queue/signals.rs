@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::signals::{Signal, SignalState};
+use crate::msgpack::unpack::list;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -41,8 +42,9 @@ pub(in crate::queue) struct LatestWaits {
     pub(in crate::queue) sealed: Option<(Fence, Arc<str>)>,
     /// The wait that timed out, if the job has saved and awaited nothing since.
     pub(in crate::queue) timed_out: Option<Arc<str>>,
-    /// Where the last `PAST_MAX` sealed attempts ran, so that their output can still be read.
-    pub(in crate::queue) workers: Vec<(Fence, WorkerId)>,
+    /// The number and worker of the last `PAST_MAX` sealed attempts, for reading their output.
+    #[serde(deserialize_with = "list")]
+    pub(in crate::queue) attempts: Vec<(Fence, u32, WorkerId)>,
 }
 
 /// All that is known about one name. At least one of `wait` and `sent` is set.
@@ -119,11 +121,11 @@ impl Signals {
     }
 
     pub(in crate::queue) fn add_to_digest(&self, fold: &mut Fold) {
-        let LatestWaits { sealed, timed_out, workers } = &self.latest;
+        let LatestWaits { sealed, timed_out, attempts } = &self.latest;
         fold.u8(b'W').id(&self.sum.value().to_le_bytes());
         fold.bytes(timed_out.as_deref().unwrap_or_default().as_bytes());
-        for (fence, worker) in workers {
-            fold.fence(*fence).bytes(worker.as_str().as_bytes());
+        for (fence, number, worker) in attempts {
+            fold.fence(*fence).u64(u64::from(*number)).bytes(worker.as_str().as_bytes());
         }
         if let Some((fence, name)) = sealed {
             fold.fence(*fence).bytes(name.as_bytes());
@@ -151,8 +153,14 @@ impl Job {
 
     /// Like [`Job::worker_under`], but also knows the latest attempts that ended in a wait.
     pub(crate) fn worker_with_output_of(&self, fence: Fence) -> Option<&WorkerId> {
-        let sealed = || self.signals()?.latest.workers.iter().find(|it| it.0 == fence);
-        self.worker_under(fence).or_else(|| sealed().map(|(_, worker)| worker))
+        self.worker_under(fence).or_else(|| Some(self.sealed_attempt(fence)?.1))
+    }
+
+    /// Returns the number and the worker of a recent attempt that found a wait open.
+    pub(crate) fn sealed_attempt(&self, fence: Fence) -> Option<(u32, &WorkerId)> {
+        let (_, number, worker) =
+            self.signals()?.latest.attempts.iter().find(|it| it.0 == fence)?;
+        Some((*number, worker))
     }
 
     /// Returns the wait that sealed the attempt with this fence.

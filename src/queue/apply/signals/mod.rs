@@ -57,7 +57,7 @@ impl Machine {
         if former.is_none() && self.exceeds_headroom(record.accounted_bytes()) {
             return Err(SignalError::Exhausted);
         }
-        let worker = job.worker_under(fence).cloned();
+        let attempt = job.worker().map(|worker| (fence, job.attempt, worker.clone()));
         let must_stop = stop && !is_resolved;
         events.extend(withdrawal_event(job).filter(|_| must_stop));
         let (view, is_replay) =
@@ -70,9 +70,9 @@ impl Machine {
                 }
                 if !is_resolved {
                     signals.latest.sealed = Some((fence, Arc::clone(name)));
-                    let workers = &mut signals.latest.workers;
-                    workers.extend(worker.map(|worker| (fence, worker)));
-                    workers.drain(..workers.len().saturating_sub(PAST_MAX));
+                    let attempts = &mut signals.latest.attempts;
+                    attempts.extend(attempt);
+                    attempts.drain(..attempts.len().saturating_sub(PAST_MAX));
                 }
             });
             if is_resolved && !is_replay {
