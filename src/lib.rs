@@ -161,11 +161,11 @@ pub use crate::{
     jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
     jobs::dependencies::{AfterFailed, Members},
     jobs::intake::{Progress, ProgressReport},
+    jobs::job::signals::SignalReceipt,
     jobs::job::{AttemptView, Body, JobView, Status},
     jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
-    jobs::signals::SignalReceipt,
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },

@@ -23,7 +23,7 @@ use crate::format::json::base64_unless_text;
 use crate::format::number::Number;
 use crate::format::shapes::signals::describe_wait;
 use crate::jobs::job::Status;
-use crate::jobs::signals::Signal;
+use crate::jobs::job::signals::Signal;
 use crate::types::JobId;
 
 const EXAMPLES: &str = "\

@@ -28,13 +28,13 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
+#[cfg(feature = "json")]
+use crate::jobs::job::signals::SignalReceipt;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
-#[cfg(feature = "json")]
-use crate::jobs::signals::SignalReceipt;
 use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};

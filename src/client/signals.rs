@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::json::encode;
-use crate::jobs::signals::SignalReceipt;
+use crate::jobs::job::signals::SignalReceipt;
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use crate::format::number::Number;
 use crate::jobs::job::cause::Cause;
 use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::signals::SignalState;
 use crate::jobs::job::{AttemptView, JobView, Status};
-use crate::jobs::signals::SignalState;
 use crate::types::{Fence, Millis};
 
 /// An event in a job's history.

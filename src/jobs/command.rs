@@ -18,13 +18,13 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::signals::{NewSignal, Signal, SignalError, SignalReceipt, WaitRequest};
 use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::QueueChange;
-use crate::jobs::signals::{NewSignal, Signal, SignalError, SignalReceipt, WaitRequest};
 use crate::msgpack::unpack::List;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,

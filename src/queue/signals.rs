@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
-use crate::jobs::signals::{Signal, SignalState};
+use crate::jobs::job::signals::{Signal, SignalState};
 use crate::msgpack::unpack::list;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::job::Job;

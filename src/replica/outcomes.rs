@@ -11,8 +11,8 @@ use crate::jobs::command::{
 };
 use crate::jobs::cron::CRONS_MAX;
 use crate::jobs::job::Status;
+use crate::jobs::job::signals::SignalError;
 use crate::jobs::lease::ForgetOutcome;
-use crate::jobs::signals::SignalError;
 use crate::phrases::{
     HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
 };

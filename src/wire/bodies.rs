@@ -12,6 +12,7 @@ use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
+use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
@@ -22,7 +23,6 @@ use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resources, Selection, Usage};
-use crate::jobs::signals::WaitRequest;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};

@@ -14,15 +14,15 @@ use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::signals::{Signal, SignalReceipt};
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
-use crate::jobs::owners::OwnerSettings;
 use crate::jobs::queue_rules::{Rate, Retain};
 use crate::jobs::reason::{DetailedExplanation, Explanation};
 use crate::jobs::resources::{JobUsage, WorkerResources};
-use crate::jobs::signals::{Signal, SignalReceipt};
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,

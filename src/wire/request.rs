@@ -14,6 +14,7 @@ use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
@@ -22,7 +23,6 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, Retain};
 use crate::jobs::resources::Needs;
-use crate::jobs::signals::{WaitRequest, invalid_signal_error};
 use crate::msgpack::unpack::list;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,

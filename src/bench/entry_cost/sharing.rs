@@ -8,8 +8,8 @@ use crate::jobs::dependencies::array::element_id;
 use crate::jobs::groups::ExceptionChange;
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::options::Options;
-use crate::jobs::signals::WaitRequest;
 use crate::types::{Incarnation, Level, QueueName};
 use crate::wire::message::{Reply, Request};
 

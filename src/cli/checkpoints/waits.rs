@@ -18,7 +18,7 @@ use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
 use crate::format::shapes::signals::SignalReceiptShape;
 use crate::jobs::job::Status;
-use crate::jobs::signals::{Signal, SignalState, WaitRequest, signal_name_error};
+use crate::jobs::job::signals::{Signal, SignalState, WaitRequest, signal_name_error};
 use crate::wire::message::{Code, Reply, Request};
 use crate::worker::script::Script;
 

@@ -6,7 +6,7 @@ use crate::format::display::{moment, plain};
 use crate::format::shapes::checkpoints::{format_step_duration, format_value};
 use crate::format::shapes::signals::format_signal_value;
 use crate::jobs::checkpoints::Checkpoint;
-use crate::jobs::signals::{Signal, SignalState};
+use crate::jobs::job::signals::{Signal, SignalState};
 
 /// Prints a table after an empty line, unless there are no checkpoints.
 pub(super) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<(), Failure> {

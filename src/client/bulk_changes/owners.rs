@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::jobs::owners::OwnerSettings;
+use crate::jobs::job::owners::OwnerSettings;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 

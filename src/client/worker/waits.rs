@@ -12,7 +12,7 @@ use crate::client::json::decode;
 use crate::client::worker::checkpoints::attempt_ended_error;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::jobs::signals::{SignalState, WaitRequest};
+use crate::jobs::job::signals::{SignalState, WaitRequest};
 use crate::tasks;
 use crate::wire::message::{Reply, Request};
 

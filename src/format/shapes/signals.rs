@@ -9,7 +9,7 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::format_line_or_size;
 use crate::jobs::job::Status;
-use crate::jobs::signals::{Signal, SignalReceipt};
+use crate::jobs::job::signals::{Signal, SignalReceipt};
 
 /// A job's sleep or wait, or a signal that was sent to the job.
 #[derive(Clone, Debug, Serialize, JsonSchema)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::limits::{name_error, oversized_value_error};
-use crate::jobs::signals::Signal;
+use crate::jobs::job::signals::Signal;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName};
 

@@ -4,7 +4,9 @@ pub(crate) mod attempt;
 #[cfg(feature = "server")]
 pub(crate) mod cause;
 pub(crate) mod correction;
+pub(crate) mod owners;
 pub(crate) mod record;
+pub(crate) mod signals;
 
 use std::sync::Arc;
 

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::job::JobView;
+use crate::jobs::job::signals::Signal;
 #[cfg(feature = "server")]
 use crate::jobs::lease::LEASE_MS_MIN;
 #[cfg(feature = "server")]
 use crate::jobs::reason::JobReason;
 use crate::jobs::resources::JobUsage;
-use crate::jobs::signals::Signal;
 use crate::types::Millis;
 
 /// A job with its lease, usage and checkpoints. A new fact about a job belongs here, because

@@ -25,7 +25,6 @@ pub(super) mod results;
 mod retention;
 pub(crate) mod retries;
 mod retry_ordering;
-mod signals;
 pub(crate) mod stopping_attempts;
 pub(crate) mod timeouts;
 pub mod timers;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::signals::invalid_signal_error;
+use crate::jobs::job::signals::invalid_signal_error;
 use crate::msgpack::unpack::list;
 use crate::queue::machine::Machine;
 use crate::queue::signals::{

@@ -3,9 +3,9 @@
 use crate::jobs::access::{Pass, Role};
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
+use crate::jobs::job::owners::OwnerSettings;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
-use crate::jobs::owners::OwnerSettings;
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::phrases::NEEDS_LEVEL;

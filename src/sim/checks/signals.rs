@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::jobs::command::{Command, Outcome};
 use crate::jobs::job::Status;
-use crate::jobs::signals::{NewSignal, Signal, SignalState, WaitRequest};
+use crate::jobs::job::signals::{NewSignal, Signal, SignalState, WaitRequest};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;

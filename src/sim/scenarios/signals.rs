@@ -4,8 +4,8 @@
 //! `checks/signals.rs` checks that each wait has one outcome, and that no wake-up is lost.
 
 use crate::jobs::job::Status;
+use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::options::Options;
-use crate::jobs::signals::WaitRequest;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};

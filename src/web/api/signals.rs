@@ -7,7 +7,7 @@ use serde::de::{Error, IgnoredAny};
 
 use crate::format::number::Number;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
-use crate::jobs::signals::{WaitRequest, invalid_signal_error};
+use crate::jobs::job::signals::{WaitRequest, invalid_signal_error};
 use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::member_text;

@@ -1,5 +1,6 @@
 //! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
 
+mod signals;
 pub(super) mod stale_inputs;
 
 use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error};
@@ -120,7 +121,7 @@ impl Machine {
 
 impl Job {
     /// Makes the running attempt count as the job's first, because the job has made progress.
-    pub(super) fn reset_attempt_count(&mut self) {
+    fn reset_attempt_count(&mut self) {
         let earlier = self.attempt.saturating_sub(1);
         self.with_extra(|extra| (extra.forgiven, extra.put_off) = (earlier, 0));
         self.modify_constraints(|it| it.timed_retries = 0);

@@ -9,11 +9,13 @@ use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::clock_change::ClockChange;
 use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome, UpdateOutcome};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::job::signals::SignalState::{Open, Received, TimedOut};
+use crate::jobs::job::signals::{
+    NewSignal, SIGNAL_BYTES_MAX, SignalError, SignalState, WaitRequest,
+};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::jobs::signals::SignalState::{Open, Received, TimedOut};
-use crate::jobs::signals::{NewSignal, SIGNAL_BYTES_MAX, SignalError, SignalState, WaitRequest};
 use crate::queue::signals::{EARLY_SIGNALS_MAX, JOB_SIGNAL_BYTES_MAX, WAITS_MAX};
 use crate::queue::tests::builders::{command, command_with, id, payload, update};
 use crate::queue::tests::rig::Rig;

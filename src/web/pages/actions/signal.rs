@@ -1,6 +1,6 @@
 //! Sends a signal to a job.
 
-use crate::jobs::signals::invalid_signal_error;
+use crate::jobs::job::signals::invalid_signal_error;
 use crate::types::JobId;
 use crate::web::pages::actions::{Outcome, required};
 use crate::web::query::Query;

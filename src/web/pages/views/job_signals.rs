@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::signals::{Signal, SignalState};
+use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::actions::SEND_SIGNAL;
 use crate::web::pages::layout::{Frame, PageState};

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::jobs::command::Event;
-use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
-use crate::jobs::next_step::NextStep;
-use crate::jobs::signals::{
+use crate::jobs::job::signals::{
     NewSignal, Signal, SignalError, SignalReceipt, SignalState, WaitRequest, invalid_signal_error,
 };
+use crate::jobs::job::{PAST_MAX, Status, StatusUpdate, Verdict};
+use crate::jobs::next_step::NextStep;
 use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
@@ -88,7 +88,7 @@ impl Machine {
     }
 
     /// Ends a running attempt in its wait, if it is sealed. Returns whether it was.
-    pub(super) fn suspend_if_sealed(&mut self, id: JobId) -> bool {
+    pub(in crate::queue) fn suspend_if_sealed(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status == Status::Running);
         let Some(record) = job.and_then(|job| job.wait_that_sealed(job.fence()?)) else {
             return false;
@@ -108,7 +108,7 @@ impl Machine {
     }
 
     /// Applies the report of a sealed attempt, which may have been suspended already.
-    pub(super) fn apply_sealed_report(&mut self, update: &StatusUpdate) {
+    pub(in crate::queue) fn apply_sealed_report(&mut self, update: &StatusUpdate) {
         if self.jobs.get(&update.job).is_some_and(|job| job.fence() == Some(update.fence)) {
             self.suspend_if_sealed(update.job);
             self.keep_output(update.job, &Verdict { completed: false, ..update.verdict.clone() });
@@ -191,21 +191,21 @@ impl Machine {
 
 impl Job {
     /// Returns whether a report stands for a wait. A final error outranks the wait.
-    pub(super) fn is_sealed_report(&self, update: &StatusUpdate, next: NextStep) -> bool {
+    pub(in crate::queue) fn is_sealed_report(&self, update: &StatusUpdate, next: NextStep) -> bool {
         self.wait_that_sealed(update.fence).is_some()
             && !self.status.is_final()
             && next != NextStep::Final
     }
 
     /// Records that the job has made progress, so that a retry replays an earlier timeout.
-    pub(super) fn keep_last_timeout(&mut self) {
+    pub(in crate::queue) fn keep_last_timeout(&mut self) {
         if self.signals().is_some_and(|signals| signals.latest.timed_out.is_some()) {
             self.change_signals(|signals| signals.latest.timed_out = None);
         }
     }
 
     /// Prepares the waits for a manual retry, which would otherwise fail on the same timeout.
-    pub(super) fn reopen_last_timeout(&mut self) {
+    pub(in crate::queue) fn reopen_last_timeout(&mut self) {
         if self.has_signals() {
             self.change_signals(|signals| {
                 if let Some(name) = std::mem::take(&mut signals.latest).timed_out {
