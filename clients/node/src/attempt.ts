@@ -125,7 +125,8 @@ export interface DurableJob extends RunningJob {
    * step of another branch, hangs until the job's `timeout`.
    *
    * @throws {Final} inside a step, beside another open wait, in an `atMostOnce` job, or if the name
-   * was already used in this attempt.
+   * was already used in this attempt. If a wait cannot be made, no further step starts, and the
+   * attempt fails even if the handler catches the error.
    */
   readonly sleep: (name: string, time: Duration) => Promise<void>;
   /**
@@ -341,6 +342,7 @@ interface Lifetime {
 
 /** In a sealed attempt, throws what replaces the result or error of the handler or a hook. */
 function throwIfSealed({ scope }: Lifetime, task: Served, host: Host, thrown: unknown): void {
+  if (scope?.rejection) throw scope.rejection;
   if (!scope?.suspension) return;
   for (const error of scope.errorsBesideWait) if (isFinalError(error, task)) throw error;
   if (thrown !== undefined && !(thrown instanceof Suspended)) {
@@ -373,11 +375,12 @@ async function withSteps<T>(
   } finally {
     life.abandon = abandon;
     const reason = life.scope && (await life.scope.settle(ending, isInHooks));
-    throwIfSealed(life, task, host, thrown);
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
-    } else if (isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
+    }
+    throwIfSealed(life, task, host, thrown);
+    if (!reason && isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
       // The hooks must not see a success that is discarded.
       host.signal.throwIfAborted();
     }

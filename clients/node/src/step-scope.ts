@@ -24,6 +24,8 @@ export type Ending = 'returned' | 'threw';
 interface Frame {
   scope: StepScope;
   isRunning: boolean;
+  /** Shared by a step and its nested steps, which all fail if one of them tries to wait. */
+  nest: { rejection?: Error };
 }
 
 /** Taken now, because an application's tests may replace the timers. */
@@ -64,6 +66,7 @@ export class StepScope {
   /** The number of sleeps and waits that do not know yet whether they are open. */
   #undecidedWaits = 0;
   #suspension: Suspended | undefined;
+  #rejection: Error | undefined;
   #suspensionsThrown = 0;
   readonly #abandon: (reason: Error) => void;
 
@@ -89,6 +92,11 @@ export class StepScope {
     return this.#suspension;
   }
 
+  /** The error of a wait that could not be made. It seals the attempt, and is its outcome. */
+  get rejection(): Error | undefined {
+    return this.#rejection;
+  }
+
   /** Whether the handler of a sealed attempt has received its suspension, or has ended. */
   get isUnwinding(): boolean {
     if (!this.#suspension) return false;
@@ -106,11 +114,18 @@ export class StepScope {
 
   /** A running step may still use nested steps and cursors, or it could not finish. */
   isSealedForCaller(): boolean {
-    return this.#suspension !== undefined && !this.isInStep();
+    return (this.#rejection ?? this.#suspension) !== undefined && !this.isInStep();
   }
 
   seal(suspension: Suspended): void {
     this.#suspension = suspension;
+  }
+
+  /** Seals the attempt with a wait's error, unless the attempt was aborted or has ended. */
+  rejectWait(error: Error): void {
+    if (this.signal.aborted) return;
+    this.#rejection ??= error;
+    this.#nest().rejection = error;
   }
 
   /** Unwinds a sealed attempt once its running steps have ended, so no cleanup overlaps them. */
@@ -123,7 +138,7 @@ export class StepScope {
       await new Promise(() => undefined);
     }
     this.#host.signal.throwIfAborted();
-    throw this.#suspension as Suspended;
+    throw (this.#rejection ?? this.#suspension) as Error;
   }
 
   /** Returns whether an outcome counts despite a timeout or shutdown, because it came first. */
@@ -190,11 +205,15 @@ export class StepScope {
       while (!this.signal.aborted) await this.#changed();
       this.checkRunning();
     }
-    const frame = { scope: this, isRunning: true };
+    const nest = this.#nest();
+    if (nest.rejection) throw nest.rejection;
+    const frame = { scope: this, isRunning: true, nest };
     if (this.#running++ === 0) this.#host.noteSteps?.(true);
     try {
       const value = await frames.run(frame, work);
       frame.isRunning = false;
+      // A retry would replay the saved step, and so skip its wait.
+      if (frame.nest.rejection) throw frame.nest.rejection;
       await save(value);
       return value;
     } finally {
@@ -245,6 +264,10 @@ export class StepScope {
   end(): void {
     this.#isOver = true;
     this.#close(ended());
+  }
+
+  #nest(): Frame['nest'] {
+    return this.isInStep() ? (frames.getStore() as Frame).nest : {};
   }
 
   #close(reason: unknown): void {

@@ -87,16 +87,20 @@ export class Waits {
   }
 
   async #sleep(name: string, time: unknown): Promise<void> {
-    orFinal(() => checkName(name, 'job.sleep: `name`'));
-    const timeoutMs = orFinal(() => remainingMs(time, 'job.sleep: `time`'));
-    await this.#outcome({ name, timeoutMs, sleep: true });
+    await this.#outcome(() => {
+      checkName(name, 'job.sleep: `name`');
+      return { name, timeoutMs: remainingMs(time, 'job.sleep: `time`'), sleep: true };
+    });
   }
 
   async #waitFor(name: string, given: unknown): Promise<unknown> {
-    orFinal(() => checkName(name, 'job.waitFor: `name`'));
-    const { timeout, schema, parse } = orFinal(() => checked('job.waitFor', given, WAIT_OPTIONS));
-    const timeoutMs = orFinal(() => remainingMs(timeout, 'job.waitFor: `timeout`'));
-    const signal = await this.#outcome({ name, timeoutMs, sleep: false });
+    const options = () => checked('job.waitFor', given, WAIT_OPTIONS);
+    const signal = await this.#outcome(() => {
+      checkName(name, 'job.waitFor: `name`');
+      const timeoutMs = remainingMs(options().timeout, 'job.waitFor: `timeout`');
+      return { name, timeoutMs, sleep: false };
+    });
+    const { schema, parse } = options();
     const what = `signal ${JSON.stringify(name)}`;
     if (signal.state === 'timed_out') throw new WaitTimeout(`the ${what} did not arrive in time`);
     try {
@@ -110,16 +114,22 @@ export class Waits {
     }
   }
 
-  async #outcome(request: WaitRequest): Promise<Signal> {
+  async #outcome(validate: () => WaitRequest): Promise<Signal> {
     const scope = this.#scope;
-    if (scope.isInStep()) {
-      const name = JSON.stringify(request.name);
-      throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
-    }
     // Before the unwinding, this wait runs beside the open one, however early that has opened.
-    if (scope.isUnwinding) return scope.suspend();
+    if ((scope.rejection || scope.isUnwinding) && !scope.isInStep()) return scope.suspend();
     scope.checkOpen();
-    const signal = await scope.trackWait(() => this.#replayOrAsk(request));
+    const signal = await scope.trackWait(async () => {
+      try {
+        const request = orFinal(validate);
+        if (!scope.isInStep()) return await this.#replayOrAsk(request);
+        const name = JSON.stringify(request.name);
+        throw new Final(`cannot wait for ${name} inside a step: wait before or after the step`);
+      } catch (error) {
+        scope.rejectWait(error as Error);
+        throw error;
+      }
+    });
     return signal.state === 'open' ? scope.suspend() : signal;
   }
 
@@ -134,12 +144,13 @@ export class Waits {
       return earlier;
     }
     const asking = this.#previous.then(() => this.#ask(request));
-    this.#previous = asking.catch(() => this.#used.delete(name));
+    this.#previous = asking.catch((error: unknown) => this.#scope.rejectWait(error as Error));
     return asking;
   }
 
   async #ask(request: WaitRequest): Promise<Signal> {
-    const { suspension } = this.#scope;
+    const { rejection, suspension } = this.#scope;
+    if (rejection) throw rejection;
     if (suspension) {
       throw new Final(
         `cannot wait for ${JSON.stringify(request.name)} while ${suspension.message}: wait for ` +

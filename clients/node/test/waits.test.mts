@@ -252,6 +252,62 @@ const CASES: Record<string, (fixture: Fixture) => Promise<void>> = {
     }
   },
 
+  'a rejected wait fails the job, whatever the handler catches': async ({ submit, errors }) => {
+    const rejected: [RegExp, (job: DurableJob) => Promise<unknown>, JobOptions?][] = [
+      [/used twice/, (job) => job.sleep('a', 0).then(() => job.sleep('a', 0))],
+      [/runs again/, (job) => job.waitFor('a', LONG), { atMostOnce: true }],
+      [/`name`/, (job) => job.waitFor('', LONG)],
+      [/`time`/, (job) => job.sleep('a', 'soon')],
+      [/`time`/, (job) => Promise.all([job.sleep('a', '1d'), job.sleep('b', 'soon')])],
+      [/inside a step/, (job) => job.step('outer', async () => {
+        await job.step('inner', () => job.sleep('a', 1).catch(ignore)).catch(ignore);
+        await job.step('nested', () => started.push('nested')).catch(ignore);
+      })],
+    ];
+    const endings: Handler[] = [
+      () => 'caught',
+      () => Promise.reject(new Error('wrapped')),
+      async (job) => {
+        for (;;) await job.sleep('', 1).catch(ignore);
+      },
+    ];
+    const started: string[] = [];
+    for (const [pattern, wait, options] of rejected) {
+      for (const end of endings) {
+        const job = await submit(async (it) => {
+          await wait(it).catch(ignore);
+          await it.step('later', () => started.push('step')).catch(ignore);
+          await it.sleep('later', 0).then(() => started.push('sleep'), ignore);
+          return end(it);
+        }, options);
+        assert.match(await errorOf(job), pattern);
+        assert.deepEqual([started, await job.checkpoints()], [[], []]);
+        assert.deepEqual(errors.splice(0).map((error) => error instanceof Final), [true]);
+      }
+    }
+  },
+
+  'a rejected wait lets a running step finish': async ({ submit }) => {
+    const caught = latch();
+    const job = await submit((it) => Promise.all([
+      it.step('slow', () => caught.opened.then(() => it.step('nested', ignore))),
+      it.sleep('a', 0).then(() => it.sleep('a', 0)).catch(() => caught.open()),
+    ]).then(ignore));
+    assert.match(await errorOf(job), /used twice/);
+    assert.equal((await job.checkpoints()).length, 2);
+  },
+
+  'a timeout and a value of the wrong type can be caught': async ({ submit }) => {
+    const job = await submit(async (it) => {
+      await assert.rejects(it.waitFor('a', { timeout: 0 }), WaitTimeout);
+      await assert.rejects(it.waitFor('b', { ...LONG, schema: numbers('n') }), Final);
+      return it.step('later', () => 'done');
+    }, { delay: '1h' });
+    await job.send('b', { n: '1' });
+    await job.runNow();
+    assert.equal(await job.result(), 'done');
+  },
+
   'a value of the wrong type raises an error in the handler': async ({ submit }) => {
     const parse = (value: unknown) => (typeof value === 'boolean' ? value : assert.fail('no flag'));
     const checks: [Handler, unknown, unknown, RegExp][] = [
@@ -356,6 +412,22 @@ test('a deploy during the cleanup of a sealed attempt leaves the job waiting', a
   await caught.opened.then(stop);
   await suspended(job);
   assert.deepEqual([(await app.queue('deploy').counts()).held, errors], [1, []]);
+});
+
+test('a deploy requeues the job, before or after a rejected wait', async (t) => {
+  for (const order of ['before', 'after']) {
+    const { app, submit, suspended, errors } = newFixture(new App({ logger: quiet }), order);
+    const ready = latch();
+    const job = await submit(async (it) => {
+      if (order === 'after') await it.sleep('', 1).catch(ignore);
+      ready.open();
+      await once(it.signal, 'abort');
+      await it.sleep('', 1);
+    });
+    await ready.opened.then(work(t, app, { grace: 0 }));
+    await suspended(job);
+    assert.deepEqual(errors, []);
+  }
 });
 
 test('a wait survives a lost response, keeps its log, and replays without a write', async (t) => {
