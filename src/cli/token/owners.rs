@@ -88,7 +88,7 @@ fn run(switch: Option<Switch>, session: &Session, out: &mut Out) -> Outcome {
 /// Lists the tokens that become logins, and warns of ways in which a user can act as an admin.
 fn report_consequences(session: &Session) -> Result<(), Failure> {
     let ((is_token_required, mut tokens), now) = (session.tokens()?, clock::wall());
-    tokens.retain(|it| it.commands && it.role != Role::Admin);
+    tokens.retain(|it| it.commands && it.role == Role::Submitter);
     tokens.retain(|it| it.expires_ms.is_none_or(|end| end > now));
     if !tokens.is_empty() {
         narrate(
