@@ -1,4 +1,4 @@
-// The waits and signals of one job in the test queue, with the rules of src/queue/apply/signals.rs.
+// The waits and signals of one job in the test queue, with the rules of the cluster.
 
 import type { JobStatus, SignalReceipt } from './backend.js';
 import { Final, RaftqError } from './errors.js';
