@@ -39,10 +39,10 @@ class AttemptEnded(Exception):
 
 
 class Suspended(BaseException):
-    """Unwinds a task whose job now sleeps or waits. Catching it does not prevent the wait."""
+    """Unwinds a task whose job now waits, or whose wait was rejected. Catching it is futile."""
 
     def __str__(self) -> str:
-        return "the job is waiting, and will start again from the top"
+        return "the attempt has ended at a sleep or wait"
 
 
 class WaitTimeout(_core.Final):

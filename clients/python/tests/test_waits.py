@@ -57,6 +57,20 @@ class Everywhere:
             job.result(DEADLINE_S)
             self.assertEqual(words(path), ["inner", "retrying:nap", "completed"])
 
+    def test_rejected_wait_fails_the_job_whatever_the_task_catches(self):
+        for task in tasks.IGNORING:
+            for text, name, duration, options in [
+                ("used twice", "nap", "0s", {"retries": 3}),
+                ("invalid name", "", "1d", {}),
+                ("invalid duration", "nap", "soon", {}),
+                ("inside a step", "inside", "1d", {}),
+                ("at.most.once", "nap", "1d", {"at_most_once": True}),
+            ]:
+                job = task.options(**options).submit(path := self.new_path(), name, duration)
+                self.assertRaisesRegex(raftq.JobFailed, text, job.result, DEADLINE_S)
+                self.assertEqual(words(path), ["raised:Final", "failed:error"])
+                self.assertEqual(job.checkpoints(), [])
+
     def test_outcome_restores_the_retries(self):
         job = tasks.fails_around_a_sleep.submit(path := self.new_path())
         self.wake(job, "nap")
@@ -134,6 +148,7 @@ class InCluster(Everywhere, Case):
             with mock.patch.object(raftq.Connection, "request", as_older):
                 self.assertRaisesRegex(raftq.Refused, "level 11", client.send, bytes(16), "a")
                 self.assertRaisesRegex(raftq.Refused, "level 11", job.sleep, "a", 1)
+            self.assertRaises(raftq.Suspended, job.step, "b", self.fail)
 
 
 class Calls(unittest.TestCase):
@@ -204,6 +219,14 @@ class Calls(unittest.TestCase):
     def test_task_that_is_called_as_a_function_does_not_skip_its_sleep(self):
         task = raftq.App().task(lambda: raftq.current().sleep("nap", 1), name="naps")
         self.assertRaisesRegex(raftq.Final, "app.testing", task)
+        self.assertRaisesRegex(raftq.Final, "app.testing", tasks.IGNORING[0], None, "nap", "1d")
+
+    def test_wrong_type_can_be_handled(self):
+        def handles(job):
+            self.assertRaises(raftq.Final, job.wait_for, "a", int, timeout=0)
+            return job.step("b", int, 2)
+
+        self.assertEqual(self.run_task(handles, "text"), 2)
 
     def test_info_has_the_owner(self):
         job = {"id": bytes(16), "queue": "q", "status": "pending", "attempt": 1, "stderr": b""}

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -104,6 +105,31 @@ async def nests(path: Path) -> None:
     await asyncio.gather(job.astep("outer", outer), job.asleep("nap", "1d"))
 
 
+def ignores(path: Path, name: str, duration: str) -> None:
+    """Tries to continue after a wait that cannot be made."""
+    job = raftq.current()
+
+    def sleep() -> None:
+        with contextlib.suppress(Exception):
+            job.sleep(name, duration)
+
+    with contextlib.suppress(BaseException):
+        if name == "inside":
+            job.step("outer", sleep)
+        sleep()
+        sleep()
+    with contextlib.suppress(BaseException):
+        job.step("mail", note, "mail")
+
+
+async def aignores(path: Path, name: str, duration: str) -> None:
+    job = raftq.current()
+    while True:
+        with contextlib.suppress(Exception):
+            sleep = functools.partial(job.asleep, name, duration)
+            await (job.astep("outer", sleep) if name == "inside" else sleep())
+
+
 @app.task(process=True)
 def crashes(path: Path) -> None:
     try:
@@ -124,4 +150,5 @@ def fails_around_a_sleep(path: Path) -> None:
 REFUNDING = everywhere(refunds, arefunds)
 MAILING = everywhere(mails)
 EVADING = everywhere(converts, cancels)
+IGNORING = everywhere(ignores, aignores)
 NESTING = everywhere(nests)

@@ -90,6 +90,8 @@ class Context:
     """Tells the worker that the task has ended, and that only its steps are running."""
     _waiting_for: str | None = field(default=None, repr=False, compare=False)
     """The open wait. It seals the attempt: no step starts, and the task's result is discarded."""
+    _wait_error: Exception | None = field(default=None, repr=False, compare=False)
+    """Why a wait could not be made. It also seals the attempt, which fails with this error."""
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -187,7 +189,8 @@ class Context:
 
         Each name can be used once. A job cannot wait inside a step, for two things at the same
         time, or with `at_most_once`. A running step must not depend on the wait or on a later step,
-        or the attempt hangs until its timeout.
+        or the attempt hangs until its timeout. If a wait cannot be made, no further step starts,
+        and the attempt fails even if the task catches the error.
         """
         return WaitCall(self._ledger, name, timeout, hint).run()
 
@@ -207,6 +210,9 @@ class Context:
         known = vars(self)
         ledger: Ledger = known.get("_steps") or known.setdefault("_steps", Ledger(self))
         return ledger
+
+    def _is_sealed(self) -> bool:
+        return self._waiting_for is not None or self._wait_error is not None
 
     def _is_active(self) -> bool:
         return active.get() is self

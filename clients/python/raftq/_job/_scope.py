@@ -74,7 +74,7 @@ class Scope:
             parent = self._enclosing()
             if self._is_closed or context._is_cancelled() or context._has_returned and not parent:
                 raise AttemptEnded
-            if context._waiting_for and not parent:
+            if context._is_sealed() and not parent:
                 self.suspend()
             return parent
 
@@ -133,7 +133,7 @@ class Scope:
             if self._is_closed or not run and self._context._has_returned and not self._enclosing():
                 raise AttemptEnded
             if not run:
-                if self._context._waiting_for and not self._enclosing():
+                if self._context._is_sealed() and not self._enclosing():
                     self.suspend()
                 self._runs.append(run := Run(None, has_context=False, is_step=False))
             run.is_saving = True

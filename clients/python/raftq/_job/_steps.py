@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._cluster._checkpoints import ClusterStore, Kind, Write, check_name
 from .._cluster._signals import KIND, Wait, has_outcome
-from .._core import RETRY_AFTERS_MAX, Final, Map
+from .._core import RETRY_AFTERS_MAX, Final, Map, RaftqError
 from .._core._phrases import _STEP_FAILED
-from .._errors import AttemptEnded
+from .._errors import AttemptEnded, Suspended
 from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
@@ -144,7 +144,19 @@ class Ledger:
             self._context._waiting_for = wait.name
         return signal
 
-    def keep_error(self, error: BaseException) -> None:
+    @contextlib.contextmanager
+    def making_wait(self) -> Iterator[None]:
+        """Seals the attempt if a wait is rejected, or a task that catches errors would skip it."""
+        if self._context._wait_error:  # Another ordinary exception might never end a loop.
+            raise Suspended
+        try:
+            yield
+        except (Final, RaftqError) as error:
+            self._context._wait_error = self._context._wait_error or error
+            self._keep_error(error)
+            raise
+
+    def _keep_error(self, error: BaseException) -> None:
         """Lets an error decide the attempt's outcome, although the task may not raise it."""
         with self._lock:
             self._context._late_errors += (error,)
@@ -281,7 +293,7 @@ class Ledger:
         context = self._context
         is_late = context._has_returned or context._waiting_for
         if is_late and not run.parent and not run.is_abandoned:
-            self.keep_error(error)
+            self._keep_error(error)
         self.scope.end(run)
 
 

@@ -43,15 +43,20 @@ class WaitCall:
     def __init__(
         self, ledger: Ledger, name: str, timeout: Duration, hint: Any = Any, is_sleep: bool = False
     ) -> None:
+        self._ledger, self._scope = ledger, ledger.scope
+        with ledger.making_wait():
+            self._parse(name, timeout, hint, is_sleep)
+
+    def _parse(self, name: str, timeout: Duration, hint: Any, is_sleep: bool) -> None:
         check_name(name, "a sleep or wait")
         try:
             timeout_ms = delay_ms(f"duration of {name!r}", timeout)
+            self._codec = _codec(hint)
         except (TypeError, ValueError) as error:
             raise Final(str(error)) from None
         if timeout_ms > TIMEOUT_MS_MAX:
             raise Final(f"invalid duration of {name!r}: expected at most ten years")
-        self._ledger, self._scope = ledger, ledger.scope
-        self._wait, self._codec = Wait(name, timeout_ms, is_sleep), _codec(hint)
+        self._wait = Wait(name, timeout_ms, is_sleep)
         for unsupported in self._codec.unsupported:
             raise Final(
                 f"invalid type of signal {name!r}: JSON cannot represent {unsupported!r}. Use an "
@@ -59,16 +64,18 @@ class WaitCall:
             )
 
     def run(self) -> Any:
-        self._ledger.read()
-        with self._claimed():
+        with self._ledger.making_wait():
+            self._ledger.read()
+        with self._ledger.making_wait(), self._claimed():
             signal = self._replayed() or self._ask().result()
             if not has_outcome(signal):
                 self._scope.suspend()
         return self._value(signal)
 
     async def arun(self) -> Any:
-        await self._ledger.aread()
-        with self._claimed():
+        with self._ledger.making_wait():
+            await self._ledger.aread()
+        with self._ledger.making_wait(), self._claimed():
             if (signal := self._replayed()) is None:
                 response = asyncio.wrap_future(self._ask())
                 signal = await response
@@ -83,10 +90,12 @@ class WaitCall:
         name, calls = self._wait.name, self._ledger.wait_calls
         if self._scope.open_wait in calls and not self._replayed():
             raise self._second_wait()
-        if self._scope.check():
+        if step := self._scope.check():
+            while step:  # If these were saved, a retry would skip the wait.
+                step.is_abandoned, step = True, step.parent
             raise Final(f"cannot wait for {name!r} inside a step: wait before or after the step")
         if calls.setdefault(name, token := object()) is not token:
-            raise self._misuse(
+            raise Final(
                 f"the name {name!r} is used twice in this attempt: give each sleep and wait its "
                 "own name, for example with the loop's item in it"
             )
@@ -105,6 +114,7 @@ class WaitCall:
     def _ask(self) -> Future[Map]:
         """Uses another thread, so that an interrupted caller still leaves the attempt sealed."""
 
+        @self._ledger.making_wait()
         def ask() -> Map:
             if self._scope.open_wait not in (None, self._wait.name):
                 raise self._second_wait()
@@ -113,15 +123,10 @@ class WaitCall:
         return self._ledger.save_later(self._scope.start_save(), ask)
 
     def _second_wait(self) -> Final:
-        return self._misuse(
+        return Final(
             f"cannot wait for {self._scope.open_wait!r} and {self._wait.name!r} at the same time: "
             "wait for one after the other, since an early signal is kept"
         )
-
-    def _misuse(self, text: str) -> Final:
-        """Returns an error that fails the job even if another wait is open."""
-        self._ledger.keep_error(error := Final(text))
-        return error
 
     def _value(self, signal: Map) -> Any:
         name = self._wait.name

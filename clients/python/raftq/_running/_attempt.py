@@ -192,7 +192,7 @@ def run_attempt(
             return Outcome(error=error_text(error)), error
         return failure(error, task._is_final, _has_retry(context)), error
     finally:
-        context._late_errors = ()
+        context._late_errors, context._wait_error = (), None
         active.reset(tokens[0])
         sink.reset(tokens[1])
         context._has_returned = True
@@ -218,6 +218,8 @@ def _call(
     finally:
         if os.getpid() == pid:
             context._end_steps()
+            if context._wait_error:
+                raise context._wait_error
 
 
 def _suspend(task: BaseTask[..., Any], context: Context, raised: BaseException | None) -> Outcome:

@@ -6,7 +6,7 @@ import contextlib
 import copy
 import functools
 import inspect
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 from uuid import UUID
 
@@ -215,9 +215,16 @@ class BaseTask(Generic[P, R]):
             )
         return f"{self.name}:{key}"
 
-    def _direct_call(self) -> contextlib.AbstractContextManager[None]:
+    @contextlib.contextmanager
+    def _direct_call(self) -> Iterator[None]:
         """Lets `raftq.current()` work in a task that is called as a function."""
-        return activated(active.get() or Context(new_job_id().hex(), self.name, self.queue))
+        caller = active.get()
+        with activated(context := caller or Context(new_job_id().hex(), self.name, self.queue)):
+            try:
+                yield
+            finally:
+                if context._wait_error and not caller:
+                    raise context._wait_error
 
 
 class Task(BaseTask[P, R]):

@@ -103,7 +103,7 @@ class _Run:
 
     def storable(self, value: object) -> Any:
         """Returns a result as JSON. It raises now what storing it would raise after the signal."""
-        if self._job._waiting_for:  # The task has caught its suspension.
+        if self._job._is_sealed():  # The task has caught its suspension.
             raise Suspended
         value = as_json(self._result.task, value)
         _encode_result(self._task, value)
@@ -132,7 +132,7 @@ class _Run:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
         if self._job._waiting_for and error_despite_wait(self._task, self._job, error) is None:
             return False
-        error = decisive_error(self._task, self._job, error)
+        error = decisive_error(self._task, self._job, self._job._wait_error or error)
         outcome = failure(error, self._task._is_final, _has_retry(self._job))
         if self._job._is_cancelled() or not _is_last(self._job, outcome):
             return False
