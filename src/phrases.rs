@@ -17,7 +17,7 @@ use std::fmt;
 
 /// Where a reader looks for a phrase.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum MatchPosition {
     Start,
     Anywhere,
     End,
@@ -26,7 +26,7 @@ enum Place {
 /// A fixed part of a message. Its text has a `*` for each of `VALUES` values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Phrase<const VALUES: usize = 0> {
-    place: Place,
+    place: MatchPosition,
     text: &'static str,
 }
 
@@ -47,9 +47,9 @@ impl<const VALUES: usize> Phrase<VALUES> {
     pub(crate) fn after(self, message: &str) -> Option<&str> {
         let parts = self.text.splitn(VALUES + 1, '*');
         match self.place {
-            Place::Start => strip_anchored_parts(message, parts),
-            Place::Anywhere => strip_parts_in_order(message, parts),
-            Place::End => message.ends_with(self.text).then_some(""),
+            MatchPosition::Start => strip_anchored_parts(message, parts),
+            MatchPosition::Anywhere => strip_parts_in_order(message, parts),
+            MatchPosition::End => message.ends_with(self.text).then_some(""),
         }
     }
 }
@@ -101,7 +101,7 @@ macro_rules! phrases {
         $(
             $(#[$doc])*
             pub(crate) const $name: Phrase $(<$values>)? =
-                Phrase { place: Place::$place, text: $text };
+                Phrase { place: MatchPosition::$place, text: $text };
         )*
 
         #[cfg(test)]
@@ -274,24 +274,24 @@ pub(crate) fn parse_key_holder_id(refusal: &str) -> Option<&str> {
 
 /// The starts of the stored errors that have one cause. `*` matches any text.
 #[derive(Clone, Copy)]
-pub(crate) struct Errors(&'static [&'static str]);
+pub(crate) struct ErrorPatterns(&'static [&'static str]);
 
-impl Errors {
+impl ErrorPatterns {
     pub(crate) fn any_pattern_matches(self, error: &str) -> bool {
         self.0.iter().any(|pattern| strip_anchored_parts(error, pattern.split('*')).is_some())
     }
 }
 
-pub(crate) const MEMORY_ERRORS: Errors = Errors(&[
+pub(crate) const MEMORY_ERRORS: ErrorPatterns = ErrorPatterns(&[
     MEMORY_LIMIT_EXCEEDED.text,
     "killed by signal *, probably out of memory",
     "exited with code *, probably out of memory",
 ]);
-pub(crate) const TIMEOUT_ERRORS: Errors = Errors(&[TIMED_OUT.text]);
-pub(crate) const SIGNAL_ERRORS: Errors = Errors(&[KILLED_BY.text]);
-pub(crate) const START_ERRORS: Errors =
-    Errors(&[CANNOT_START.text, CANNOT_SWITCH_USER.text, NOT_BEGUN.text]);
-pub(crate) const LOSS_ERRORS: Errors = Errors(&[
+pub(crate) const TIMEOUT_ERRORS: ErrorPatterns = ErrorPatterns(&[TIMED_OUT.text]);
+pub(crate) const SIGNAL_ERRORS: ErrorPatterns = ErrorPatterns(&[KILLED_BY.text]);
+pub(crate) const START_ERRORS: ErrorPatterns =
+    ErrorPatterns(&[CANNOT_START.text, CANNOT_SWITCH_USER.text, NOT_BEGUN.text]);
+pub(crate) const LOSS_ERRORS: ErrorPatterns = ErrorPatterns(&[
     "worker * was lost",
     "worker * was restarted",
     "worker * returned without this attempt",
@@ -299,9 +299,10 @@ pub(crate) const LOSS_ERRORS: Errors = Errors(&[
     LEASE_EXPIRED.text,
     GUARD_FAILED.text,
 ]);
-pub(crate) const INTERRUPTION_ERRORS: Errors = Errors(&[GIVEN_BACK.text, "interrupted * allowed"]);
-pub(crate) const EXPIRY_ERRORS: Errors = Errors(&[TTL_EXPIRED.text]);
-pub(crate) const PREREQUISITE_ERRORS: Errors = Errors(&[
+pub(crate) const INTERRUPTION_ERRORS: ErrorPatterns =
+    ErrorPatterns(&[GIVEN_BACK.text, "interrupted * allowed"]);
+pub(crate) const EXPIRY_ERRORS: ErrorPatterns = ErrorPatterns(&[TTL_EXPIRED.text]);
+pub(crate) const PREREQUISITE_ERRORS: ErrorPatterns = ErrorPatterns(&[
     PREREQUISITE.text,
     OLD_PREREQUISITE.text,
     STALE_INPUT.text,
@@ -310,7 +311,7 @@ pub(crate) const PREREQUISITE_ERRORS: Errors = Errors(&[
     "* cancelled of * elements",
     "only * elements were submitted",
 ]);
-pub(crate) const CANCEL_ERRORS: Errors = Errors(&[CANCELLED.text, REPLACED.text]);
+pub(crate) const CANCEL_ERRORS: ErrorPatterns = ErrorPatterns(&[CANCELLED.text, REPLACED.text]);
 
 #[cfg(test)]
 mod tests {

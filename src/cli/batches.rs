@@ -7,7 +7,7 @@ use crate::cli::show::members_in_words;
 use crate::cli::submit::{self, SubmitArgs};
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::output::Out;
 use crate::cli::support::owner_filter::report_skipped;
 use crate::cli::support::session::Session;
@@ -133,7 +133,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         BatchVerb::Open(args) => open(&args.submit, session, out),
         BatchVerb::Close(args) => {
-            let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
             let closed = block_on(session.async_client().close_batch_with_status(id));
             let (members, status) = session.told(closed, Effect::Writes)?;
             if !session.json() {
@@ -157,7 +157,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
+    let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
     let cancelled = session.async_client().cancel_members(id, args.queue.clone(), args.callback);
     let ChangeCounts { changed: count, skipped } =
         session.told(block_on(cancelled), Effect::Writes)?;

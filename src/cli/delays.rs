@@ -7,7 +7,7 @@ use clap::Args;
 use crate::cli::arrays::advice;
 use crate::cli::jobs::print_status_changes;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::{own_attempt, send_next_step_note};
 use crate::cli::support::session::Session;
@@ -70,11 +70,11 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
 }
 
 pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
+    let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?;
     let results = session.run_now(&ids)?.into_iter().map(|result| result.map(|()| "pending"));
     let exit = print_status_changes(ids.iter().copied().zip(results), "not changed", session, out)?;
     for array in advice::arrays_among(&ids, session) {
-        advice::suggest_for_elements(&array, Status::Pending, "run-now", session);
+        advice::print_element_command_hint(&array, Status::Pending, "run-now", session);
     }
     Ok(exit)
 }

@@ -61,7 +61,7 @@ impl InputsArgs {
     /// Returns whether `session` is denied the inputs of the job that the id names.
     pub(super) fn is_read_denied_for(&self, session: &Session) -> bool {
         let Some(Ok(&[id])) = self.id.as_ref().map(Named::whole) else { return false };
-        let read = Request::ReadInputs(ReadInputs::for_purged_count(id));
+        let read = Request::ReadInputs(ReadInputs::purged_count_request(id));
         session.read_if_supported(read, None).is_err_and(|failure| failure.exit == Exit::Denied)
     }
 }

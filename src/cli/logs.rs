@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::arrays::advice;
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
@@ -15,7 +15,7 @@ use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::{Follower, Next, Position};
+use crate::cli::whole_output::{AfterChunk, Follower, OutputCursor};
 use crate::client::output::Heard;
 use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
@@ -50,7 +50,7 @@ pub(crate) struct LogsOptions {
     pub(crate) args: LogsArgs,
 
     #[command(flatten)]
-    pub(crate) added: Added<LogsFlags>,
+    pub(crate) added: ExtraArgs<LogsFlags>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -66,7 +66,7 @@ pub(crate) struct LogsFlags {
 
 /// The released options of `logs`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES, args = Added::<LogsFlags>::args())]
+#[command(after_help = EXAMPLES, args = ExtraArgs::<LogsFlags>::args())]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -108,7 +108,7 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
     let reader = session.output(id, args.follow);
     let mut reader = if is_full { reader.full() } else { reader };
     let mut follower = (args.follow && !is_full).then(|| Follower::new(id, session));
-    let mut gaps = Gaps::default();
+    let mut gaps = OutputGaps::default();
     let mut knows_state = false;
     loop {
         let event = match session.heard(&mut reader) {
@@ -168,7 +168,7 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
     };
     let name = worker.as_ref().map(ToString::to_string);
     printer.print(&Heard::Attempt { attempt, fence, worker })?;
-    let (mut position, mut gaps) = (Position::start(id, fence), Gaps::default());
+    let (mut position, mut gaps) = (OutputCursor::start(id, fence), OutputGaps::default());
     loop {
         let piece = position.read(session)?;
         // A command that prints faster than this loop reads would keep it going forever.
@@ -180,13 +180,13 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
         }
         printer.print(&Heard::Bytes(piece.bytes))?;
         match piece.next {
-            Next::More if follows || !is_outrun => continue,
-            Next::Later if follows => {
+            AfterChunk::More if follows || !is_outrun => continue,
+            AfterChunk::Later if follows => {
                 std::thread::sleep(ATTEMPT_POLL_PAUSE);
                 continue;
             }
-            Next::Unknown => gaps.lost_worker = name,
-            Next::More | Next::Later | Next::End => {}
+            AfterChunk::Unknown => gaps.lost_worker = name,
+            AfterChunk::More | AfterChunk::Later | AfterChunk::End => {}
         }
         let status = if follows { session.get(id)?.status } else { job.status };
         printer.print(&Heard::Over(status))?;
@@ -257,13 +257,13 @@ impl Printer<'_> {
 
 /// What is missing from the full output of the last attempt.
 #[derive(Default)]
-struct Gaps {
+struct OutputGaps {
     dropped_bytes: u64,
     /// The worker that has not reported the end of the attempt.
     lost_worker: Option<String>,
 }
 
-impl Gaps {
+impl OutputGaps {
     fn record(&mut self, event: &Heard) {
         match event {
             Heard::Attempt { .. } => *self = Self::default(),

@@ -5,13 +5,13 @@ use clap::Args;
 
 use crate::cli::arrays::advice;
 use crate::cli::submit::print_result;
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::{self, CopyError, Position};
+use crate::cli::whole_output::{self, CopyError, OutputCursor};
 use crate::format::job_references::Named;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{JobView, Status};
@@ -45,7 +45,7 @@ pub(crate) struct ResultOptions {
     pub(crate) args: ResultArgs,
 
     #[command(flatten)]
-    pub(crate) added: Added<ResultFlags>,
+    pub(crate) added: ExtraArgs<ResultFlags>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -64,7 +64,7 @@ pub(crate) struct ResultFlags {
         is 1.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
         finished (use raftq wait ID), 3 if it does not exist.",
-    args = Added::<ResultFlags>::args()
+    args = ExtraArgs::<ResultFlags>::args()
 )]
 pub struct ResultArgs {
     /// The job's id, or its first or last digits.
@@ -122,7 +122,7 @@ fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome
     let Some(fence) = job.fence.filter(|_| whole_output::may_be_command_job(job, session)) else {
         return Err(Failure::other(job.truncation_message()).hint(hint));
     };
-    let mut position = Position::start(job.id, fence);
+    let mut position = OutputCursor::start(job.id, fence);
     let copied = if session.json() {
         whole_output::with_whole_output(job, position, session)
             .and_then(|job| print_result(&job, true, out).map_err(CopyError::Write))

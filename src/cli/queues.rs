@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cli::cluster::limits;
 use crate::cli::groups::{self, GroupsArgs};
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -163,12 +163,12 @@ pub(crate) struct RetainOptions {
     args: RetainArgs,
 
     #[command(flatten)]
-    purge: Added<PurgeFlags>,
+    purge: ExtraArgs<PurgeFlags>,
 }
 
 impl From<RetainArgs> for RetainOptions {
     fn from(args: RetainArgs) -> Self {
-        Self { args, purge: Added::default() }
+        Self { args, purge: ExtraArgs::default() }
     }
 }
 
@@ -179,7 +179,7 @@ impl From<RetainArgs> for RetainOptions {
         reduce what a queue keeps. A job is kept for at least 5 s, so that a waiting client can \
         still read its result. A new rule replaces the previous rule. The command says how many \
         jobs the rule purges, and asks first on a terminal.",
-    args = Added::<PurgeFlags>::args()
+    args = ExtraArgs::<PurgeFlags>::args()
 )]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub struct RetainArgs {

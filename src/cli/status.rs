@@ -7,7 +7,7 @@ use clap::Args;
 use crate::cli::arrays::element_counts;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{Session, convert_item_result};
@@ -30,7 +30,7 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Read(ReadArgs::default()), session)?;
+    let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Read(ReadArgs::default()), session)?;
     let mut exit = Exit::Ok;
     for part in ids.chunks(ASKED_AT_ONCE_MAX) {
         let jobs =

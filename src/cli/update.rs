@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::cli::jobs::{print_status_changes, report_failure_per_job};
 use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::job_references::Named;
@@ -40,7 +40,7 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
              --array-limit",
         ));
     }
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
+    let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?;
     let results = block_on(session.async_client().update_jobs(&ids, &correction));
     let (results, arrays) = session
         .told(results, Effect::Writes)

@@ -5,7 +5,7 @@ use clap::Args;
 
 use crate::cli::support::exit::{Exit, Outcome};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
@@ -39,7 +39,7 @@ pub struct WhyArgs {
 }
 
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
+    let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
     let explanation = args.reads.explain(id, session)?;
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {

@@ -8,7 +8,7 @@ use crate::cli::arrays::element_counts;
 use crate::cli::dead::report_stale_results;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::owner_filter::report_skipped;
 use crate::cli::support::session::Session;
@@ -75,7 +75,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             }
         }
         WorkflowVerb::Retry(member) => {
-            let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
             let mut retried = Vec::new();
             let retry =
                 session.async_client().retry_workflow_with_observer(id, |id| retried.push(id));
@@ -84,7 +84,7 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
             print_changed_count(id, count?, &report_stale_results(&[id], session), session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
-            let id = job_ids::resolve_one(&member.id, Purpose::Change, session)?;
+            let id = job_ids::resolve_one(&member.id, LookupPurpose::Change, session)?;
             let mut cancelled = Vec::new();
             let cancel =
                 session.async_client().cancel_workflow_with_observer(id, |id| cancelled.push(id));

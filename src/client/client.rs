@@ -11,7 +11,7 @@ use futures::future::{Either, join_all};
 
 use crate::client::call::backup::call_with_hedging;
 use crate::client::call::driver;
-pub(crate) use crate::client::call::driver::Veto;
+pub(crate) use crate::client::call::driver::RelayCheck;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
 use crate::client::clock;
 use crate::client::connection::in_flight::ConnectionLost;
@@ -23,7 +23,7 @@ use crate::client::job::Job;
 use crate::client::moment::Moment;
 use crate::client::poll_interval::PollInterval;
 use crate::client::submit::order::{Key, SubmitOrder};
-use crate::client::wait::{Poll, WaitSet};
+use crate::client::wait::{PollRequest, WaitSet};
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::Members;
@@ -78,7 +78,7 @@ pub struct Client {
 #[derive(Clone, Debug)]
 struct Relay {
     pass: Arc<Pass>,
-    veto: Arc<dyn Veto>,
+    veto: Arc<dyn RelayCheck>,
 }
 
 /// A builder for a [`Client`].
@@ -364,7 +364,7 @@ impl Client {
     async fn poll_jobs(
         &self,
         waiting: &mut WaitSet,
-        poll: &Poll,
+        poll: &PollRequest,
         deadline: Moment,
     ) -> Result<usize, Error> {
         let now = clock::now();
@@ -701,12 +701,17 @@ impl Client {
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn clone_with_new_connections(&self) -> Self {
         let (request_timeout, relay) = (self.request_timeout, self.relay.clone());
-        Self { pool: self.pool.sibling(), request_timeout, relay, order: self.order.clone() }
+        Self {
+            pool: self.pool.clone_without_connections(),
+            request_timeout,
+            relay,
+            order: self.order.clone(),
+        }
     }
 
     /// Returns a client that acts for the holder of `pass`. Both clients share their connections.
     #[cfg(feature = "server")]
-    pub(crate) fn for_relay(&self, pass: &Arc<Pass>, veto: Arc<dyn Veto>) -> Self {
+    pub(crate) fn for_relay(&self, pass: &Arc<Pass>, veto: Arc<dyn RelayCheck>) -> Self {
         Self { relay: Some(Relay { pass: Arc::clone(pass), veto }), order: None, ..self.clone() }
     }
 

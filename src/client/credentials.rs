@@ -257,11 +257,11 @@ fn parse_token(text: &str, origin: &str) -> Result<Secret, CredentialError> {
 struct TlsFiles {
     ca: Option<Location>,
     certificate: Option<Location>,
-    loaded: Option<Loaded>,
+    loaded: Option<CachedConnector>,
 }
 
 /// The connector is reused while the files are unchanged, so that TLS sessions can be resumed.
-struct Loaded {
+struct CachedConnector {
     ca: Vec<u8>,
     identity: Option<Identity>,
     /// Always `Some`. A plain `Connector` would not work here: in builds without the `tls` feature,
@@ -269,7 +269,7 @@ struct Loaded {
     connector: Option<Connector>,
 }
 
-impl std::fmt::Debug for Loaded {
+impl std::fmt::Debug for CachedConnector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Loaded").finish_non_exhaustive()
     }
@@ -335,7 +335,7 @@ impl Source<Connector> for TlsFiles {
         for file in self.ca.iter_mut().chain(certificate) {
             file.is_required = true;
         }
-        self.loaded = Some(Loaded { ca, identity, connector: connector.clone() });
+        self.loaded = Some(CachedConnector { ca, identity, connector: connector.clone() });
         Ok(connector)
     }
 

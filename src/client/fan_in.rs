@@ -68,12 +68,12 @@ impl Client {
         jobs: impl IntoIterator<Item = Job>,
         callback: Job,
     ) -> Result<SubmittedFanIn, Error> {
-        let plan = Plan::new(jobs.into_iter().collect(), callback)?;
+        let plan = FanInPlan::new(jobs.into_iter().collect(), callback)?;
         let (client, keys) = (self.clone(), Key::from_jobs(&plan.jobs));
         self.run_in_order(keys, async move { client.send_fan_in(plan).await }).await
     }
 
-    async fn send_fan_in(&self, plan: Plan) -> Result<SubmittedFanIn, Error> {
+    async fn send_fan_in(&self, plan: FanInPlan) -> Result<SubmittedFanIn, Error> {
         let mut accepted = Vec::new();
         let Err(error) = plan.send(self, &mut accepted).await else { return Ok(plan.ids) };
         // A job with a given id stays: a repeated submit would otherwise find it cancelled.
@@ -103,7 +103,7 @@ impl blocking::Client {
 }
 
 /// A validated fan-in.
-struct Plan {
+struct FanInPlan {
     ids: SubmittedFanIn,
     /// The ids that the application chose, so their jobs may already exist.
     given_ids: BTreeSet<JobId>,
@@ -112,7 +112,7 @@ struct Plan {
     is_batch: bool,
 }
 
-impl Plan {
+impl FanInPlan {
     fn new(jobs: Vec<Job>, mut callback: Job) -> Result<Self, Error> {
         check(&jobs, &callback).map_err(|why| Error::Invalid(format!("invalid fan-in: {why}")))?;
         let given_ids = jobs.iter().chain([&callback]).filter_map(|job| job.id).collect();

@@ -97,13 +97,13 @@ pub struct OutputReader {
     knows_state: bool,
     events: VecDeque<Heard>,
     /// Records the emitted events, so that they are not repeated.
-    emitted: Emitted,
+    emitted: EmittedNotices,
     is_done: bool,
     not_before: Moment,
 }
 
 #[derive(Debug, Default)]
-struct Emitted {
+struct EmittedNotices {
     waiting: bool,
     postponed: bool,
     lost: bool,
@@ -126,7 +126,7 @@ impl Client {
             is_relayed: false,
             knows_state: false,
             events: VecDeque::new(),
-            emitted: Emitted::default(),
+            emitted: EmittedNotices::default(),
             is_done: false,
             not_before: Moment(0),
         }
@@ -318,7 +318,7 @@ impl OutputReader {
     fn begin_attempt(&mut self, output: &Output) {
         let Some(fence) = output.fence.filter(|fence| self.fence != Some(*fence)) else { return };
         (self.fence, self.from, self.received_bytes, self.over) = (Some(fence), 0, 0, false);
-        self.emitted = Emitted::default();
+        self.emitted = EmittedNotices::default();
         let Output { attempt, worker, .. } = output;
         let (attempt, worker) = (*attempt, worker.clone());
         self.events.push_back(Heard::Attempt { attempt, fence, worker });

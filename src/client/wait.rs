@@ -35,7 +35,7 @@ const EARLY_RESPONSE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) type WaitResult = Result<JobView, Refusal>;
 
 #[derive(Debug)]
-pub(crate) struct Poll {
+pub(crate) struct PollRequest {
     pub(crate) ids: Vec<JobId>,
     /// How long the node may wait. If no other job needs polling, the value is `None` and the
     /// caller chooses the duration.
@@ -49,7 +49,7 @@ pub(crate) struct Poll {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct WaitEntry {
     id: JobId,
     latest: Option<Box<WaitResult>>,
 }
@@ -57,7 +57,7 @@ struct Slot {
 /// The jobs being waited for. Positions are numbered from the first job that was added.
 #[derive(Debug, Default)]
 pub(crate) struct WaitSet {
-    slots: VecDeque<Slot>,
+    slots: VecDeque<WaitEntry>,
     /// Position of the first slot.
     first: usize,
     /// Positions without a final result.
@@ -84,7 +84,7 @@ impl WaitSet {
 
     pub(crate) fn push(&mut self, id: JobId) {
         self.unfinished.insert(self.first + self.slots.len());
-        self.slots.push_back(Slot { id, latest: None });
+        self.slots.push_back(WaitEntry { id, latest: None });
         self.has_progress = true;
     }
 
@@ -99,7 +99,7 @@ impl WaitSet {
 
     /// Returns the next request. `None` means that the caller must first add jobs or remove
     /// results.
-    pub(crate) fn next_poll(&mut self, now: Moment) -> Option<Poll> {
+    pub(crate) fn next_poll(&mut self, now: Moment) -> Option<PollRequest> {
         let is_full = self.held_bytes > self.held_bytes_max;
         if self.sweep_requests_left > 0 && !is_full {
             self.sweep_requests_left -= 1;
@@ -121,27 +121,38 @@ impl WaitSet {
         let end = if is_full { self.first + WAIT_JOBS_MAX } else { usize::MAX };
         let poll = self.poll(0, end)?;
         let wait = (!self.is_complete || self.unfinished.len() > 1).then_some(self.interval);
-        Some(Poll { wait, is_sweep: false, ..poll })
+        Some(PollRequest { wait, is_sweep: false, ..poll })
     }
 
     /// Returns a request for the unfinished jobs from `position` on. The request does not wait.
-    pub(crate) fn build_poll_from(&self, position: usize) -> Option<Poll> {
+    pub(crate) fn build_poll_from(&self, position: usize) -> Option<PollRequest> {
         self.poll(position, usize::MAX)
     }
 
-    fn poll(&self, from: usize, end: usize) -> Option<Poll> {
+    fn poll(&self, from: usize, end: usize) -> Option<PollRequest> {
         let positions: Vec<usize> =
             self.unfinished.range(from..end).take(WAIT_JOBS_MAX).copied().collect();
         let slots = || positions.iter().filter_map(|at| self.slots.get(at - self.first));
         let ids: Vec<JobId> = slots().map(|slot| slot.id).collect();
         let has_unseen = slots().any(|slot| slot.latest.is_none());
         let wait = Some(Duration::ZERO);
-        (!ids.is_empty()).then_some(Poll { ids, wait, has_unseen, positions, is_sweep: true })
+        (!ids.is_empty()).then_some(PollRequest {
+            ids,
+            wait,
+            has_unseen,
+            positions,
+            is_sweep: true,
+        })
     }
 
     /// Records the response to a request that was sent at `sent`. Returns the position after the
     /// last job in the response. The response may not have room for all the requested jobs.
-    pub(crate) fn record(&mut self, poll: &Poll, results: Vec<WaitResult>, sent: Moment) -> usize {
+    pub(crate) fn record(
+        &mut self,
+        poll: &PollRequest,
+        results: Vec<WaitResult>,
+        sent: Moment,
+    ) -> usize {
         let mut first_deferred = None;
         let mut is_news = false;
         for (count, (&position, result)) in poll.positions.iter().zip(results).enumerate() {
@@ -225,7 +236,7 @@ mod tests {
     }
 
     /// Gives a final result for every job but the first.
-    fn respond(poll: &Poll) -> Vec<WaitResult> {
+    fn respond(poll: &PollRequest) -> Vec<WaitResult> {
         let result = |position: &usize| match position {
             0 => Err(Refusal::unavailable("later")),
             _ => Err(Refusal::not_found("final")),

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(Reply::decode_with_limits_fallback(&plain.to_frame(1)).unwrap(), marked);
         for reply in [plain, marked] {
             assert_eq!(
-                Reply::decode_with_limits_fallback(&reply.to_frame_with_limits_marker(1)).unwrap(),
+                Reply::decode_with_limits_fallback(&reply.to_frame_as_node(1)).unwrap(),
                 reply
             );
         }

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_print_as_utc() {
+    fn timestamps_print_as_utc() {
         assert_eq!(moment(Millis(1)), "1970-01-01T00:00:00.001Z");
         assert_eq!(moment(Millis(951_827_696_250)), "2000-02-29T12:34:56.250Z");
         assert_eq!(moment(Millis(4_107_542_399_999)), "2100-02-28T23:59:59.999Z");

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tree_check_limits_the_total_number_of_json_values() {
+    fn total_json_value_limit_does_not_apply_to_streamed_input() {
         let payload = object("payload", &list("1", VALUES_MAX));
         let job = object("stdin", &list("1", STDIN_BYTES_MAX));
         for text in [object("jobs", &list(&payload, 2)), object("jobs", &list(&job, 2)), payload] {

@@ -352,12 +352,12 @@ impl Setup {
 
     /// Returns whether an option is set that is not part of a job's identity.
     #[cfg(feature = "server")]
-    pub(crate) fn has_annotations(&self) -> bool {
+    pub(crate) fn has_non_identity_options(&self) -> bool {
         self.lease_min_ms.is_some() || self.array_limit.is_some() || self.owner.is_some()
     }
 
     #[cfg(feature = "server")]
-    pub(crate) fn without_annotations(&self) -> Self {
+    pub(crate) fn identity_options(&self) -> Self {
         Self {
             lease_min_ms: None,
             array_limit: None,

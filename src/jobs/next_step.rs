@@ -63,7 +63,7 @@ impl NextStep {
     }
 
     /// Adds the key `counts` of a report to the result of [`NextStep::from_keys`].
-    pub(crate) fn with_counts_flag(self, counts: bool) -> Result<Self, String> {
+    pub(crate) fn with_counts_as_retry(self, counts: bool) -> Result<Self, String> {
         match (self, counts) {
             (_, false) => Ok(self),
             (Self::RetryAfter(ms), true) => Ok(Self::CountedRetryAfter(ms)),
@@ -73,7 +73,7 @@ impl NextStep {
     }
 
     /// Returns whether this is a delay that uses an attempt.
-    pub(crate) fn is_delay_using_attempt(self) -> bool {
+    pub(crate) fn is_delay_counted_as_retry(self) -> bool {
         matches!(self, Self::CountedRetryAfter(_) | Self::CountedHoldGroup(_))
     }
 
@@ -106,7 +106,7 @@ impl NextStep {
     }
 
     /// The inverse of [`NextStep::from_keys`].
-    pub(crate) fn to_keys(self) -> (bool, Option<u64>, bool) {
+    pub(crate) fn to_wire_fields(self) -> (bool, Option<u64>, bool) {
         (self == Self::Final, self.retry_after_ms(), self.holds_group())
     }
 
@@ -149,7 +149,7 @@ impl AttemptReport {
     ///
     /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
     pub(crate) fn required_level(reports: &[Self]) -> Level {
-        if reports.iter().any(|report| report.next.is_delay_using_attempt()) {
+        if reports.iter().any(|report| report.next.is_delay_counted_as_retry()) {
             return Level::PLACEMENT;
         }
         match reports.iter().any(|report| report.next.is_release() || !report.usage.is_empty()) {
@@ -223,14 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn counts_flag_requires_retry_after_ms() {
+    fn counting_a_delay_as_a_retry_requires_retry_after_ms() {
         assert_eq!(
-            NextStep::HoldGroup(0).with_counts_flag(true),
+            NextStep::HoldGroup(0).with_counts_as_retry(true),
             Ok(NextStep::CountedHoldGroup(0))
         );
         for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
-            assert_eq!(next.with_counts_flag(false), Ok(next));
-            assert!(next.with_counts_flag(true).unwrap_err().contains("set `retry_after_ms`"));
+            assert_eq!(next.with_counts_as_retry(false), Ok(next));
+            assert!(next.with_counts_as_retry(true).unwrap_err().contains("set `retry_after_ms`"));
         }
     }
 }

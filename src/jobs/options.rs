@@ -92,7 +92,7 @@ macro_rules! options {
             /// and the value.
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
                 let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.display_value()),)*];
-                let cron = self.cron.as_deref().into_iter().flat_map(cron_rows);
+                let cron = self.cron.as_deref().into_iter().flat_map(cron_display_rows);
                 let setup = self.setup.as_deref().into_iter().flat_map(setup_rows);
                 own.into_iter().chain(cron).chain(setup)
             }
@@ -327,11 +327,11 @@ impl Options {
     /// cron, the order of the prerequisites, the bound that `run` adds to the lease, an array's
     /// limit, or the owner.
     #[cfg(feature = "server")]
-    pub(crate) fn has_annotations(&self) -> bool {
+    pub(crate) fn has_non_identity_options(&self) -> bool {
         !self.meta.is_empty()
             || self.cron.is_some()
             || !self.after.order().is_empty()
-            || self.setup.as_deref().is_some_and(Setup::has_annotations)
+            || self.setup.as_deref().is_some_and(Setup::has_non_identity_options)
     }
 
     #[cfg(feature = "server")]
@@ -339,12 +339,12 @@ impl Options {
         self.setup.as_ref()?.lease_min_ms
     }
 
-    /// Returns the options that identify a job. See [`Options::has_annotations`].
+    /// Returns the options that identify a job. See [`Options::has_non_identity_options`].
     #[cfg(feature = "server")]
-    pub(crate) fn without_annotations(&self) -> Self {
+    pub(crate) fn identity_options(&self) -> Self {
         let after = JobIds::new(self.after.as_slice().iter().copied());
-        let setup = match self.setup.as_deref().filter(|setup| setup.has_annotations()) {
-            Some(setup) => setup.without_annotations().shared(),
+        let setup = match self.setup.as_deref().filter(|setup| setup.has_non_identity_options()) {
+            Some(setup) => setup.identity_options().shared(),
             None => self.setup.clone(),
         };
         Self { meta: Metadata::NONE, cron: None, after, setup, ..self.clone() }
@@ -521,7 +521,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
 }
 
 /// Like [`Options::rows`], for the details of a cron's job.
-fn cron_rows(origin: &CronOrigin) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
+fn cron_display_rows(origin: &CronOrigin) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
     let CronOrigin { name: _, slot_ms, failed_job } = origin;
     [
         ("slot_ms", true, slot_ms.display_value()),
@@ -790,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_a_set() {
+    fn required_tags_must_be_a_subset_of_the_offered_tags() {
         assert!(tags(&["gpu"]).are_among(&tags(&["zone=a", "gpu"])));
         assert!(!tags(&["gpu", "fast"]).are_among(&tags(&["gpu"])));
         assert!(tags(&[]).are_among(&tags(&[])) && tags(&[]).is_empty());

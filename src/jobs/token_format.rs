@@ -39,7 +39,7 @@ pub fn make(mut random: impl FnMut() -> u8) -> Secret {
 }
 
 /// Builds a well-formed token whose secret part encodes two numbers.
-pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
+pub(crate) fn encode_token(id: &str, numbers: [u128; 2]) -> Secret {
     let mut text = format!("{TOKEN_PREFIX}{id}_");
     for (mut number, digits) in numbers.into_iter().zip([NUMBER_CHARS, SECRET_CHARS - NUMBER_CHARS])
     {
@@ -52,7 +52,7 @@ pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
     Secret::new(&text)
 }
 
-/// Decodes the first of the two numbers that [`from_numbers`] encoded in a token.
+/// Decodes the first of the two numbers that [`encode_token`] encoded in a token.
 pub(crate) fn decode_first_secret_number(secret: &Secret) -> Option<u128> {
     let digits = secret.expose().rsplit_once('_')?.1.as_bytes().get(..NUMBER_CHARS)?;
     digits.iter().rev().try_fold(0_u128, |number, digit| {

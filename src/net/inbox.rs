@@ -109,7 +109,7 @@ pub struct Back {
 
 impl Back {
     /// Returns paths that lead to no session.
-    pub(crate) fn disconnected() -> Self {
+    pub(crate) fn without_receiver() -> Self {
         Self { session: channel::bounded(1).0, direct: None }
     }
 }

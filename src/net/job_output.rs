@@ -49,7 +49,7 @@ enum OutputLocation {
 }
 
 /// The result of reading from an external worker.
-enum Relayed {
+enum RelayOutcome {
     Output(Output),
     /// The worker's command is about to start, or has ended.
     NotRunning,
@@ -149,15 +149,15 @@ impl<'a> PendingRead<'a> {
             let is_read = is_asked && self.request.over;
             let place = self.locate(&job);
             let relayed = match self.relay(&job, &place).await? {
-                Relayed::Output(output) => return Ok(output),
-                Relayed::LogEnded => {
+                RelayOutcome::Output(output) => return Ok(output),
+                RelayOutcome::LogEnded => {
                     has_log = is_asked;
-                    Relayed::NotRunning
+                    RelayOutcome::NotRunning
                 }
-                relayed @ (Relayed::NotRunning | Relayed::Unavailable) => relayed,
+                relayed @ (RelayOutcome::NotRunning | RelayOutcome::Unavailable) => relayed,
             };
             // A reader that has seen live output must not be told that there is none.
-            let is_live = matches!(relayed, Relayed::NotRunning)
+            let is_live = matches!(relayed, RelayOutcome::NotRunning)
                 || is_asked && (self.request.from > 0 || self.request.over);
             let mut pause = self.time_left();
             match &place {
@@ -170,7 +170,7 @@ impl<'a> PendingRead<'a> {
                     return Ok(Self::output_location_response(&job, &place));
                 }
                 OutputLocation::External if is_read => {}
-                OutputLocation::External if matches!(relayed, Relayed::NotRunning) => {
+                OutputLocation::External if matches!(relayed, RelayOutcome::NotRunning) => {
                     pause = pause.min(step);
                     step = (step * 2).min(WORKER_RECHECK_INTERVAL);
                 }
@@ -225,15 +225,15 @@ impl<'a> PendingRead<'a> {
 
     /// Reads from the external worker of the job's latest attempt. After the attempt has ended, the
     /// worker still has the end of the output for an existing reader.
-    async fn relay(&self, job: &JobView, place: &OutputLocation) -> Result<Relayed, Refusal> {
+    async fn relay(&self, job: &JobView, place: &OutputLocation) -> Result<RelayOutcome, Refusal> {
         let worker = job.worker.as_ref().filter(|worker| !worker.is_built_in());
         let (Some(worker), Some(fence)) = (worker, job.fence) else {
-            return Ok(Relayed::Unavailable);
+            return Ok(RelayOutcome::Unavailable);
         };
         let (is_running, is_asked) =
             (matches!(place, OutputLocation::External), self.request.fence == Some(fence));
         if is_asked && self.request.over || !is_asked && !is_running {
-            return Ok(Relayed::Unavailable);
+            return Ok(RelayOutcome::Unavailable);
         }
         if !self.ctx.shared.view.load().leads {
             return self.relay_to_leader().await;
@@ -246,24 +246,24 @@ impl<'a> PendingRead<'a> {
         let from = if is_asked { self.request.from } else { 0 };
         let Some(printed) = relay.read(worker, (job.id, fence), from, self.time_left()).await
         else {
-            return Ok(Relayed::Unavailable);
+            return Ok(RelayOutcome::Unavailable);
         };
         if printed == Printed::Nothing {
-            return Ok(Relayed::LogEnded);
+            return Ok(RelayOutcome::LogEnded);
         }
         Ok(Self::live_output(printed, fence, worker.clone())?
-            .map_or(Relayed::NotRunning, Relayed::Output))
+            .map_or(RelayOutcome::NotRunning, RelayOutcome::Output))
     }
 
     /// Passes the request to the leader. This node has already checked the caller's access.
-    async fn relay_to_leader(&self) -> Result<Relayed, Refusal> {
+    async fn relay_to_leader(&self) -> Result<RelayOutcome, Refusal> {
         let wait_ms = u64::try_from(self.time_left().as_millis()).unwrap_or(u64::MAX);
         let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.request });
         #[expect(clippy::wildcard_enum_match_arm, reason = "the leader may be changing")]
         match forward::forward_to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
-            Reply::Output(output) => Ok(Relayed::Output(*output)),
+            Reply::Output(output) => Ok(RelayOutcome::Output(*output)),
             Reply::Refused(refusal) if refusal.code == Code::ResourceExhausted => Err(refusal),
-            _ => Ok(Relayed::Unavailable),
+            _ => Ok(RelayOutcome::Unavailable),
         }
     }
 

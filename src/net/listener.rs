@@ -25,7 +25,7 @@ use crate::net::protocol_detection;
 use crate::net::protocol_detection::Opening;
 use crate::net::session;
 use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
-use crate::net::stalls::{Arrivals, Epoch};
+use crate::net::stalls::{InputEpochTracker, StallEpoch};
 use crate::net::text::session as text_session;
 use crate::net::tls::Tls;
 use crate::tasks;
@@ -43,7 +43,7 @@ const ACCEPTS_PER_YIELD: u32 = 64;
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
     let silent = Arc::new(SilentConnections::new());
-    let mut arrivals = Arrivals::from_epoch(Epoch::current());
+    let mut arrivals = InputEpochTracker::from_epoch(StallEpoch::current());
     for count in (1..=ACCEPTS_PER_YIELD).cycle() {
         if count == ACCEPTS_PER_YIELD {
             task::yield_now().await;
@@ -72,7 +72,7 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
 fn spawn_connection(
     ctx: &Arc<Ctx>,
     stream: TcpStream,
-    since: Epoch,
+    since: StallEpoch,
     silent: &Arc<SilentConnections>,
     alive: &Sender<()>,
 ) {
@@ -98,7 +98,7 @@ fn spawn_connection(
 async fn serve(
     ctx: &Arc<Ctx>,
     stream: TcpStream,
-    since: Epoch,
+    since: StallEpoch,
     silent: &SilentConnections,
     place: &Place,
 ) {
@@ -120,7 +120,7 @@ async fn serve_encrypted(
     ctx: &Arc<Ctx>,
     tls: &Tls,
     plain: Stream,
-    since: Epoch,
+    since: StallEpoch,
     silent: &SilentConnections,
     is_reserved: bool,
 ) {
@@ -163,7 +163,7 @@ async fn dispatch(
     ctx: &Arc<Ctx>,
     stream: Stream,
     first: FirstByte,
-    since: Epoch,
+    since: StallEpoch,
     is_reserved: bool,
 ) {
     match protocol_detection::opening(first.byte) {
@@ -184,7 +184,7 @@ async fn serve_text_or_http(
     ctx: Arc<Ctx>,
     stream: Stream,
     first: FirstByte,
-    since: Epoch,
+    since: StallEpoch,
     is_reserved: bool,
 ) {
     if !is_reserved {
@@ -205,10 +205,10 @@ fn log_unknown_protocol(ctx: &Ctx, first: u8) {
 async fn read_first_byte(
     ctx: &Ctx,
     stream: &Stream,
-    since: Epoch,
+    since: StallEpoch,
     silent: &SilentConnections,
     is_reserved: bool,
-) -> Option<(FirstByte, Epoch)> {
+) -> Option<(FirstByte, StallEpoch)> {
     let patience = &ctx.config.patience;
     let read = || async move {
         if is_reserved {
@@ -219,7 +219,7 @@ async fn read_first_byte(
             silent.first_byte(stream, patience).await
         }
     };
-    let (first, since) = Arrivals::from_epoch(since).wait(read).await;
+    let (first, since) = InputEpochTracker::from_epoch(since).wait(read).await;
     match first {
         Ok(first) => return Some((first?, since)),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
@@ -231,7 +231,7 @@ async fn read_first_byte(
 }
 
 /// Performs the handshake, and serves the caller according to its role.
-async fn serve_frames(ctx: &Arc<Ctx>, stream: Stream, since: Epoch, is_reserved: bool) {
+async fn serve_frames(ctx: &Arc<Ctx>, stream: Stream, since: StallEpoch, is_reserved: bool) {
     let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
     let handshake = {
         let ctx = Arc::clone(ctx);

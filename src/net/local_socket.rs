@@ -19,7 +19,7 @@ use futures::{AsyncReadExt, AsyncWriteExt};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 
-use crate::net::stalls::{Arrivals, Epoch};
+use crate::net::stalls::{InputEpochTracker, StallEpoch};
 use crate::tasks;
 use crate::transport::local_auth;
 
@@ -73,7 +73,7 @@ pub(crate) fn connectable_addr(node: SocketAddr) -> SocketAddr {
 
 async fn serve(listener: UnixListener, node: SocketAddr) {
     let places = Arc::new(());
-    let mut arrivals = Arrivals::from_epoch(Epoch::current());
+    let mut arrivals = InputEpochTracker::from_epoch(StallEpoch::current());
     loop {
         match arrivals.wait(|| listener.accept()).await {
             (Ok((caller, _)), since) => {
@@ -102,7 +102,7 @@ fn is_trusted_caller(caller: &UnixStream) -> bool {
 }
 
 /// Copies bytes in both directions until both are closed.
-async fn relay(caller: &UnixStream, since: Epoch, node: SocketAddr) -> io::Result<()> {
+async fn relay(caller: &UnixStream, since: StallEpoch, node: SocketAddr) -> io::Result<()> {
     let socket = TcpStream::connect(node).await?;
     socket.set_nodelay(true)?;
     let _proof = local_auth::prove(socket.local_addr()?, node);
@@ -122,10 +122,10 @@ async fn relay(caller: &UnixStream, since: Epoch, node: SocketAddr) -> io::Resul
 /// would take it for new.
 async fn copy_unless_stalled(
     caller: &UnixStream,
-    since: Epoch,
+    since: StallEpoch,
     mut socket: &TcpStream,
 ) -> io::Result<()> {
-    let mut arrivals = Arrivals::from_epoch(since);
+    let mut arrivals = InputEpochTracker::from_epoch(since);
     let read = || async move {
         let (mut caller, mut chunk) = (caller, vec![0; READ_BYTES]);
         let count = caller.read(&mut chunk).await?;

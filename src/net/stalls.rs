@@ -4,9 +4,9 @@
 //! it now could undo newer writes. A request's deadline does not prevent that, because it starts
 //! when the request is read, and the kernel does not tell when the request arrived.
 //!
-//! Each stall therefore starts a new [`Epoch`]. A request belongs to the epoch in which its socket
-//! was last found empty, and may be served or forwarded only during that epoch. A request that has
-//! reached the Raft thread's channels has a deadline, which the replica checks.
+//! Each stall therefore starts a new [`StallEpoch`]. A request belongs to the epoch in which its
+//! socket was last found empty, and may be served or forwarded only during that epoch. A request
+//! that has reached the Raft thread's channels has a deadline, which the replica checks.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,21 +37,21 @@ const SETTLE_TICKS: u64 = 100 / TICK_MS;
 const RETRY_MS: u64 = 150;
 
 /// A stall concerns the whole process, as do the threads that serve the sockets.
-static STALLS: LazyLock<Stalls> = LazyLock::new(|| {
+static STALLS: LazyLock<StallDetector> = LazyLock::new(|| {
     tasks::spawn(async {
         loop {
             tasks::sleep(HEARTBEAT_INTERVAL).await;
             STALLS.heartbeat(clock::ticks());
         }
     });
-    Stalls::new(clock::ticks())
+    StallDetector::new(clock::ticks())
 });
 
 /// The time between two stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Epoch(u64);
+pub(crate) struct StallEpoch(u64);
 
-impl Epoch {
+impl StallEpoch {
     pub(crate) fn current() -> Self {
         STALLS.epoch(clock::ticks())
     }
@@ -69,7 +69,7 @@ impl Epoch {
 
 /// Counts the stalls.
 #[derive(Debug)]
-struct Stalls {
+struct StallDetector {
     count: AtomicU64,
     /// When the process was last known to run.
     ran_at: AtomicU64,
@@ -77,7 +77,7 @@ struct Stalls {
     resumed: Mutex<(Sender<()>, Receiver<()>)>,
 }
 
-impl Stalls {
+impl StallDetector {
     fn new(now: Ticks) -> Self {
         let resumed = Mutex::new(channel::bounded(1));
         Self { count: AtomicU64::new(0), ran_at: AtomicU64::new(now.0), resumed }
@@ -88,7 +88,7 @@ impl Stalls {
     }
 
     /// Any caller may notice a stall, because any thread may be the first to run after it.
-    fn epoch(&self, now: Ticks) -> Epoch {
+    fn epoch(&self, now: Ticks) -> StallEpoch {
         let pause = || now.0.saturating_sub(self.ran_at.load(Ordering::SeqCst));
         if pause() > STALL_TICKS {
             let mut resumed = self.resume_signal();
@@ -105,7 +105,7 @@ impl Stalls {
                 );
             }
         }
-        Epoch(self.count.load(Ordering::SeqCst))
+        StallEpoch(self.count.load(Ordering::SeqCst))
     }
 
     fn heartbeat(&self, now: Ticks) {
@@ -116,50 +116,50 @@ impl Stalls {
 
 /// Tracks the earliest epoch in which the input of one socket can have arrived.
 #[derive(Debug)]
-pub(super) struct Arrivals {
+pub(super) struct InputEpochTracker {
     /// The epoch in which the socket was last found empty.
-    since: Epoch,
-    settling: Option<Settling>,
+    since: StallEpoch,
+    settling: Option<StaleInputWindow>,
     /// Wakes an idle connection after a stall, so that it finds its socket empty.
     resumed: Receiver<()>,
 }
 
 /// Input from the epoch `old` was first read in the epoch `found_in`, and more may follow.
 #[derive(Clone, Copy, Debug)]
-struct Settling {
-    old: Epoch,
-    found_in: Epoch,
+struct StaleInputWindow {
+    old: StallEpoch,
+    found_in: StallEpoch,
     until: Ticks,
 }
 
-impl Arrivals {
-    pub(super) fn from_epoch(since: Epoch) -> Self {
+impl InputEpochTracker {
+    pub(super) fn from_epoch(since: StallEpoch) -> Self {
         Self { since, settling: None, resumed: STALLS.resume_signal().1.clone() }
     }
 
     /// Call this before a read, and pass the result to [`Self::record_empty_read`]. The next stall
     /// wakes the task.
-    pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> Epoch {
+    pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> StallEpoch {
         while self.resumed.poll_next_unpin(cx).is_ready() {
             self.resumed = STALLS.resume_signal().1.clone();
         }
-        Epoch::current()
+        StallEpoch::current()
     }
 
     /// Records that a read found no input, and that no part of a request is buffered.
-    pub(super) fn record_empty_read(&mut self, read_in: Epoch) {
+    pub(super) fn record_empty_read(&mut self, read_in: StallEpoch) {
         self.since = read_in;
     }
 
     /// Returns the epoch of the input that was just read.
-    pub(super) fn input_epoch(&mut self) -> Epoch {
-        self.input_epoch_at(Epoch::current(), clock::ticks())
+    pub(super) fn input_epoch(&mut self) -> StallEpoch {
+        self.earliest_arrival_epoch(StallEpoch::current(), clock::ticks())
     }
 
-    fn input_epoch_at(&mut self, current: Epoch, now: Ticks) -> Epoch {
+    fn earliest_arrival_epoch(&mut self, current: StallEpoch, now: Ticks) -> StallEpoch {
         if self.since != current && self.settling.is_none_or(|it| it.found_in != current) {
             let until = Ticks(now.0 + SETTLE_TICKS);
-            self.settling = Some(Settling { old: self.since, found_in: current, until });
+            self.settling = Some(StaleInputWindow { old: self.since, found_in: current, until });
         }
         if let Some(settling) = self.settling.filter(|it| now < it.until) {
             self.since = settling.old;
@@ -169,7 +169,10 @@ impl Arrivals {
 
     /// Waits for input, and returns it with its epoch. `read` must try the socket when its future
     /// is first polled. After a stall, the future is dropped and created again.
-    pub(super) async fn wait<F: Future>(&mut self, read: impl Fn() -> F) -> (F::Output, Epoch) {
+    pub(super) async fn wait<F: Future>(
+        &mut self,
+        read: impl Fn() -> F,
+    ) -> (F::Output, StallEpoch) {
         loop {
             let read_in = std::future::poll_fn(|cx| Poll::Ready(self.begin_read(cx))).await;
             let mut reading = pin!(read());
@@ -190,36 +193,43 @@ mod tests {
 
     #[test]
     fn only_a_pause_above_five_seconds_is_a_stall() {
-        let stalls = Stalls::new(Ticks(1000));
+        let stalls = StallDetector::new(Ticks(1000));
         let resumed = stalls.resume_signal().1.clone();
         stalls.heartbeat(Ticks(1500));
-        assert_eq!(stalls.epoch(Ticks(2000)), Epoch(0));
+        assert_eq!(stalls.epoch(Ticks(2000)), StallEpoch(0));
         assert!(!resumed.is_closed());
-        assert_eq!(stalls.epoch(Ticks(2001)), Epoch(1), "it is noticed before the next pulse");
+        assert_eq!(stalls.epoch(Ticks(2001)), StallEpoch(1), "it is noticed before the next pulse");
         assert!(resumed.is_closed());
         stalls.heartbeat(Ticks(2002));
-        assert_eq!(stalls.epoch(Ticks(1999)), Epoch(1), "a thread may have an older reading");
+        assert_eq!(stalls.epoch(Ticks(1999)), StallEpoch(1), "a thread may have an older reading");
     }
 
-    fn arrivals() -> Arrivals {
-        Arrivals { since: Epoch(0), settling: None, resumed: channel::bounded(1).1 }
+    fn arrivals() -> InputEpochTracker {
+        InputEpochTracker { since: StallEpoch(0), settling: None, resumed: channel::bounded(1).1 }
     }
 
     #[test]
     fn input_after_an_empty_read_is_not_stale() {
         let mut arrivals = arrivals();
-        arrivals.record_empty_read(Epoch(1));
-        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(1));
+        arrivals.record_empty_read(StallEpoch(1));
+        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(1));
     }
 
     #[test]
     fn input_right_after_stale_input_is_also_stale() {
         let mut arrivals = arrivals();
-        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(0)), Epoch(0));
-        arrivals.record_empty_read(Epoch(1));
-        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(SETTLE_TICKS - 1)), Epoch(0));
-        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(900)), Epoch(0), "it has not paused");
-        arrivals.record_empty_read(Epoch(1));
-        assert_eq!(arrivals.input_epoch_at(Epoch(1), Ticks(901)), Epoch(1));
+        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(0)), StallEpoch(0));
+        arrivals.record_empty_read(StallEpoch(1));
+        assert_eq!(
+            arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(SETTLE_TICKS - 1)),
+            StallEpoch(0)
+        );
+        assert_eq!(
+            arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(900)),
+            StallEpoch(0),
+            "it has not paused"
+        );
+        arrivals.record_empty_read(StallEpoch(1));
+        assert_eq!(arrivals.earliest_arrival_epoch(StallEpoch(1), Ticks(901)), StallEpoch(1));
     }
 }

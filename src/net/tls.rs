@@ -46,19 +46,19 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The contents of `ca.crt`, `node.crt` and `node.key`, not yet verified.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Files {
+pub(crate) struct CertFiles {
     pub(crate) ca: Vec<u8>,
     pub(crate) certificate: Vec<u8>,
     pub(crate) key: Vec<u8>,
 }
 
-impl std::fmt::Debug for Files {
+impl std::fmt::Debug for CertFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Files")
     }
 }
 
-impl Files {
+impl CertFiles {
     pub(crate) fn read(dir: &Path) -> Result<Self, String> {
         let public =
             |name| std::fs::read(dir.join(name)).map_err(|error| file_error(dir, name, error));
@@ -85,8 +85,8 @@ pub(crate) fn node_id_from_certificate(dir: &Path) -> Option<NodeId> {
 
 /// The verified certificate files and the TLS state built from them.
 #[derive(Debug)]
-struct Loaded {
-    files: Files,
+struct LoadedCerts {
+    files: CertFiles,
     acceptor: Acceptor,
     ca: CaBundle,
     expiry: Expiry,
@@ -101,7 +101,7 @@ pub(crate) struct CaVersion(channel::Receiver<()>);
 pub struct Tls {
     node: NodeId,
     dir: PathBuf,
-    loaded: RwLock<Arc<Loaded>>,
+    loaded: RwLock<Arc<LoadedCerts>>,
     /// For all outgoing connections.
     connector: Connector,
     /// The channel behind the current [`CaVersion`]. Nothing is ever sent on it.
@@ -110,7 +110,7 @@ pub struct Tls {
     inspected: Mutex<BTreeMap<String, (Duration, Option<Expiry>)>>,
 }
 
-fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Loaded, Connector), String> {
+fn build(files: CertFiles, dir: &Path, node: NodeId) -> Result<(LoadedCerts, Connector), String> {
     let ca = CaBundle::new(&files.ca).map_err(|why| file_error(dir, CA, why))?;
     let invalid = |why: String| file_error(dir, CERTIFICATE, why);
     let (chain, expiry) = ca.chain_with_issuing_ca(&files.certificate).map_err(invalid)?;
@@ -127,7 +127,7 @@ fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Loaded, Connector), 
     let bad_key = |why| file_error(dir, KEY, format!("cannot be used with {CERTIFICATE}: {why}"));
     let connector = Connector::new(&files.ca, Some((&chain, &files.key))).map_err(bad_key)?;
     let acceptor = Acceptor::new(&files.ca, &chain, &files.key).map_err(bad_key)?;
-    Ok((Loaded { files, acceptor, ca, expiry }, connector))
+    Ok((LoadedCerts { files, acceptor, ca, expiry }, connector))
 }
 
 impl Tls {
@@ -137,7 +137,7 @@ impl Tls {
     /// # Errors
     /// Returns a message that says which file is missing or invalid, and why.
     pub fn load(dir: &Path, node: NodeId, or_plain: OrPlain) -> Result<Self, String> {
-        let (held, mut connector) = build(Files::read(dir)?, dir, node)?;
+        let (held, mut connector) = build(CertFiles::read(dir)?, dir, node)?;
         connector.allow_plain(or_plain);
         Ok(Self {
             node,
@@ -155,11 +155,11 @@ impl Tls {
     /// # Errors
     /// As [`Self::load`]. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), String> {
-        self.install(Files::read(&self.dir)?)
+        self.install(CertFiles::read(&self.dir)?)
     }
 
     /// Like [`Self::reload`], with files that were already read.
-    pub(crate) fn install(&self, files: Files) -> Result<(), String> {
+    pub(crate) fn install(&self, files: CertFiles) -> Result<(), String> {
         let (next, connector) = build(files, &self.dir, self.node)?;
         let mut held = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
         let is_new_ca = held.files.ca != next.files.ca;
@@ -172,7 +172,7 @@ impl Tls {
         Ok(())
     }
 
-    pub(crate) fn is_using(&self, files: &Files) -> bool {
+    pub(crate) fn is_using(&self, files: &CertFiles) -> bool {
         self.loaded().files == *files
     }
 
@@ -230,7 +230,7 @@ impl Tls {
         &self.connector
     }
 
-    fn loaded(&self) -> Arc<Loaded> {
+    fn loaded(&self) -> Arc<LoadedCerts> {
         Arc::clone(&self.loaded.read().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -86,7 +86,7 @@ impl Timetable {
     pub(super) fn start(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
         let Some(dir) = &self.backup_dir else { return Ok(()) };
         let failed = |error: io::Error| format!("--backup-dir {}: {error}", dir.display());
-        let saver = Saver {
+        let saver = BackupTask {
             ctx: Arc::clone(ctx),
             dir: std::path::absolute(dir).map_err(failed)?,
             interval: self.backup_every.unwrap_or(INTERVAL_DEFAULT),
@@ -109,7 +109,7 @@ fn prepare_dir(dir: &Path) -> io::Result<()> {
     Ok(access(dir, Access::WRITE_OK)?)
 }
 
-struct Saved {
+struct SavedBackup {
     path: PathBuf,
     index: Index,
     /// The last time that the backup was confirmed as current.
@@ -118,7 +118,7 @@ struct Saved {
     is_delivered: bool,
 }
 
-struct Saver {
+struct BackupTask {
     ctx: Arc<Ctx>,
     dir: PathBuf,
     interval: Duration,
@@ -126,7 +126,7 @@ struct Saver {
     command: Option<String>,
 }
 
-impl Saver {
+impl BackupTask {
     fn run(&self) {
         // Wait for the rest of the interval, so that a restart loop cannot prune all older backups.
         if let Some(at) = hung_paths::run_and_warn_if_slow("--backup-dir", &self.dir, || {
@@ -181,7 +181,7 @@ impl Saver {
         self.dir.join(format!(".{}last-success", self.prefix()))
     }
 
-    fn save(&self, last: &mut Option<Saved>) -> Result<(), Box<dyn Error>> {
+    fn save(&self, last: &mut Option<SavedBackup>) -> Result<(), Box<dyn Error>> {
         let backup = block_on(Backup::take(&self.ctx, Consistency::Linearizable))
             .map_err(|refusal| refusal.message)?;
         let (index, current_at) = (backup.head.index, backup.head.taken_ms);
@@ -209,11 +209,11 @@ impl Saver {
         backup.write(&mut file)?;
         let bytes = file.finish()?.bytes;
         log::info!("saved and verified the backup {}, {bytes} bytes", path.display());
-        *last = Some(Saved { path, index, current_at, is_delivered: false });
+        *last = Some(SavedBackup { path, index, current_at, is_delivered: false });
         Ok(self.prune()?)
     }
 
-    fn run_hook(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
+    fn run_hook(&self, saved: &mut SavedBackup) -> Result<(), Box<dyn Error>> {
         if let Some(command) = self.command.as_ref().filter(|_| !saved.is_delivered) {
             run_command(command, &saved.path, COMMAND_TIMEOUT.max(self.interval))
                 .map_err(|why| format!("--backup-then: {why}"))?;

@@ -9,7 +9,7 @@ use futures::FutureExt;
 
 use crate::clock;
 use crate::net::shared::Shared;
-use crate::net::tls::{Files, Tls, node_id_from_certificate};
+use crate::net::tls::{CertFiles, Tls, node_id_from_certificate};
 use crate::node::config::Config;
 use crate::storage::identity::UNNAMED;
 use crate::tasks::{self, BlockingTask};
@@ -48,16 +48,16 @@ pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
 /// detects in-place rewrites, renames and swapped symbolic links (as in a Kubernetes secret).
 pub(super) struct Monitor {
     shared: Arc<Shared>,
-    pending: Option<Pending>,
+    pending: Option<PendingReload>,
     /// A read that has timed out. No other read starts until it has finished.
-    hung_read: Option<BlockingTask<Result<Files, String>>>,
+    hung_read: Option<BlockingTask<Result<CertFiles, String>>>,
     /// The last logged states of the certificate and the CA, with the time of that message.
     logged: Option<((State, State), Duration)>,
 }
 
 /// Files on disk that differ from those in use.
-struct Pending {
-    files: Result<Files, String>,
+struct PendingReload {
+    files: Result<CertFiles, String>,
     unchanged_polls: u32,
     is_reported: bool,
 }
@@ -90,7 +90,8 @@ impl Monitor {
                 self.install(&tls, files, is_due);
             }
             Some(_) | None => {
-                self.pending = Some(Pending { files, unchanged_polls: 0, is_reported: false });
+                self.pending =
+                    Some(PendingReload { files, unchanged_polls: 0, is_reported: false });
             }
         }
         self.report_expiry();
@@ -106,19 +107,19 @@ impl Monitor {
     }
 
     /// Reads the files on another thread, because the caller also handles the stop signals.
-    fn read(&mut self, tls: &Tls) -> Result<Files, String> {
+    fn read(&mut self, tls: &Tls) -> Result<CertFiles, String> {
         let hung = || format!("{} does not respond. Check its mount", tls.dir().display());
         if self.hung_read.as_mut().is_some_and(|read| read.now_or_never().is_none()) {
             return Err(hung());
         }
         let dir = tls.dir().to_owned();
-        let mut read = tasks::spawn_blocking(move || Files::read(&dir));
+        let mut read = tasks::spawn_blocking(move || CertFiles::read(&dir));
         let files = tasks::block_on(timeout(hung_paths::RESPONSE_TIMEOUT, &mut read));
         self.hung_read = files.is_err().then_some(read);
         files.unwrap_or_else(|_timeout| Err(hung()))
     }
 
-    fn install(&mut self, tls: &Tls, files: Result<Files, String>, reports_error: bool) {
+    fn install(&mut self, tls: &Tls, files: Result<CertFiles, String>, reports_error: bool) {
         match files.clone().and_then(|files| tls.install(files)) {
             Ok(()) => {
                 log::info!("reloaded the certificates in {}", tls.dir().display());
@@ -127,7 +128,7 @@ impl Monitor {
             Err(why) if reports_error => {
                 self.shared.metrics.certificate_faults.raise();
                 log::error!("certificate reload failed, keeping the previous certificates: {why}");
-                self.pending = Some(Pending { files, unchanged_polls: 0, is_reported: true });
+                self.pending = Some(PendingReload { files, unchanged_polls: 0, is_reported: true });
             }
             Err(_) => {}
         }

@@ -59,12 +59,12 @@ const UNTOUCHED_DIVISOR: u64 = 4;
 
 /// The cgroup version, which determines the file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Version {
+enum CgroupVersion {
     V1,
     V2,
 }
 
-impl Version {
+impl CgroupVersion {
     /// The files with limits. Exceeding `memory.high` does not kill a process, but throttles it
     /// severely.
     fn limit_files(self) -> &'static [&'static str] {
@@ -96,7 +96,7 @@ pub struct Lookout {
     root: PathBuf,
     /// `groups` was derived from this copy of `/proc/self/cgroup`.
     own_cgroups: String,
-    cgroups: Vec<(Version, PathBuf)>,
+    cgroups: Vec<(CgroupVersion, PathBuf)>,
 }
 
 impl Lookout {
@@ -303,7 +303,7 @@ pub fn check_load(before: &Memory, now: &Memory, loaded: u64, total: u64) -> Res
 
 /// A mounted cgroup hierarchy with the memory controller.
 struct Mount<'a> {
-    version: Version,
+    version: CgroupVersion,
     /// The cgroup at the root of the mount.
     root: &'a str,
     point: &'a str,
@@ -317,8 +317,8 @@ impl<'a> Mount<'a> {
         let (root, point) = (place.next()?, place.next()?);
         let mut kind = kind.split(' ');
         let version = match (kind.next()?, kind.nth(1)?) {
-            ("cgroup2", _) => Version::V2,
-            ("cgroup", options) if options.split(',').any(|it| it == "memory") => Version::V1,
+            ("cgroup2", _) => CgroupVersion::V2,
+            ("cgroup", options) if options.split(',').any(|it| it == "memory") => CgroupVersion::V1,
             _ => return None,
         };
         Some(Self { version, root, point })
@@ -331,8 +331,8 @@ impl<'a> Mount<'a> {
         let mut fields = line.splitn(3, ':');
         let (_, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
         let is_here = match self.version {
-            Version::V1 => controllers.split(',').any(|it| it == "memory"),
-            Version::V2 => controllers.is_empty(),
+            CgroupVersion::V1 => controllers.split(',').any(|it| it == "memory"),
+            CgroupVersion::V2 => controllers.is_empty(),
         };
         let below = path.strip_prefix(self.root.trim_end_matches('/')).unwrap_or_default();
         let is_outside = path.split('/').any(|part| part == "..");
@@ -341,7 +341,7 @@ impl<'a> Mount<'a> {
 }
 
 /// Returns a cgroup's limit and free memory, or `None` if it has no limit.
-fn read_cgroup(version: Version, group: &Path) -> Option<Memory> {
+fn read_cgroup(version: CgroupVersion, group: &Path) -> Option<Memory> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     // Unlimited is written as `max`, or as a number near 2^63.
     let limits = version.limit_files().iter().filter_map(|name| number(name));

@@ -56,7 +56,7 @@ use crate::tasks::{self, Probe, block_on};
 use crate::transport::dns::Names;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
-use crate::worker::equipment::{Equipment, EquipmentArgs};
+use crate::worker::equipment::{EquipmentArgs, WorkerSetup};
 use crate::worker::huge_pages;
 use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
@@ -354,7 +354,7 @@ impl Node {
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let (name, shares_disk) =
             (WorkerId::built_in(config.id), equipment.shares_disk_with(&config.data));
-        let equipment = equipment.build_equipment(
+        let equipment = equipment.build_worker_setup(
             &name,
             true,
             Some(&config.data),
@@ -381,7 +381,7 @@ impl Node {
         let janitor = Janitor::start(files.clone(), host.new_client(), name);
         let outputs = NodeOutputs::new(live.clone(), files, &place.addrs, connector)?;
         full_output::enable(net.ctx(), Arc::new(outputs));
-        let equipment = Equipment { owner_group, ..equipment };
+        let equipment = WorkerSetup { owner_group, ..equipment };
         let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
         let socket = open_data_dir_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
@@ -579,7 +579,7 @@ fn start_worker(
     host: NodeHost,
     notices: channel::Receiver<Notice>,
     live: Live,
-    equipment: Equipment,
+    equipment: WorkerSetup,
 ) -> Result<Option<Runner>, String> {
     if config.slots == 0 {
         end_survivors(&config.data);
@@ -616,7 +616,7 @@ fn start_worker(
         live,
         notes: Some(config.data.clone()),
     };
-    Runner::start_with_equipment(built_in, equipment, Jobs::Commands(notices), host)
+    Runner::start_with_setup(built_in, equipment, Jobs::Commands(notices), host)
         .map(Some)
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
 }

@@ -191,7 +191,7 @@ impl Job {
     }
 
     /// See [`Lane::size`](crate::queue::index::ready_lines::Lane::size).
-    pub(in crate::queue) fn line_size(&self) -> Size {
+    pub(in crate::queue) fn scheduling_size_class(&self) -> Size {
         let size = self.size();
         if !size.is_one_slot_without_needs() && self.constraints().line.is_shared {
             size.rounded_down()

@@ -88,18 +88,18 @@ impl Fold {
     #[inline]
     pub fn new(kind: u8) -> Self {
         let mut fold = Self { buffer: [0; BUFFER_BYTES], len: 0 };
-        fold.put(&[kind]);
+        fold.append_fixed_bytes(&[kind]);
         fold
     }
 
     #[inline]
     pub fn u8(&mut self, value: u8) -> &mut Self {
-        self.put(&[value])
+        self.append_fixed_bytes(&[value])
     }
 
     #[inline]
     pub fn u64(&mut self, value: u64) -> &mut Self {
-        self.put(&value.to_le_bytes())
+        self.append_fixed_bytes(&value.to_le_bytes())
     }
 
     #[inline]
@@ -119,15 +119,15 @@ impl Fold {
 
     #[inline]
     pub fn id(&mut self, value: &[u8; 16]) -> &mut Self {
-        self.put(value)
+        self.append_fixed_bytes(value)
     }
 
     /// Adds a byte string, prefixed with its length.
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         self.u64(value.len() as u64);
         match value.len() <= SHORT_BYTES_MAX {
-            true => self.put_short(value),
-            false => self.put(&hash(value).to_le_bytes()),
+            true => self.append_short_bytes(value),
+            false => self.append_fixed_bytes(&hash(value).to_le_bytes()),
         }
     }
 
@@ -138,9 +138,9 @@ impl Fold {
 
     /// Inlined because most fields are one word long, so a call would cost more than the copy.
     #[inline]
-    fn put<const N: usize>(&mut self, value: &[u8; N]) -> &mut Self {
+    fn append_fixed_bytes<const N: usize>(&mut self, value: &[u8; N]) -> &mut Self {
         if self.len + N > BUFFER_BYTES {
-            self.compact();
+            self.replace_buffer_with_hash();
         }
         let room = self.buffer.get_mut(self.len..).and_then(<[u8]>::first_chunk_mut);
         *room.expect("a field fits in the hash buffer") = *value;
@@ -149,9 +149,9 @@ impl Fold {
     }
 
     /// Adds up to [`SHORT_BYTES_MAX`] bytes.
-    fn put_short(&mut self, value: &[u8]) -> &mut Self {
+    fn append_short_bytes(&mut self, value: &[u8]) -> &mut Self {
         if self.len + value.len() > BUFFER_BYTES {
-            self.compact();
+            self.replace_buffer_with_hash();
         }
         let end = self.len + value.len();
         let room = self.buffer.get_mut(self.len..end);
@@ -162,10 +162,10 @@ impl Fold {
 
     /// Replaces the buffer's contents with their hash.
     #[cold]
-    fn compact(&mut self) {
+    fn replace_buffer_with_hash(&mut self) {
         let so_far = self.finish().to_le_bytes();
         self.len = 0;
-        self.put(&so_far);
+        self.append_fixed_bytes(&so_far);
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sum_returns_to_zero_when_records_are_removed_in_reverse() {
+    fn digest_returns_to_zero_when_all_records_are_removed() {
         let records = [Fold::new(b'a').u64(1).finish(), Fold::new(b'a').u64(2).finish(), u128::MAX];
         let mut sum = Sum::default();
         records.iter().for_each(|record| sum.add(*record));

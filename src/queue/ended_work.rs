@@ -10,7 +10,7 @@ use crate::types::{JobId, Millis, QueueName};
 
 /// A job that finished, or an attempt that will be retried.
 #[derive(Clone, Debug)]
-pub(crate) struct EndedWork {
+pub(crate) struct FinishEvent {
     pub(crate) job: JobId,
     pub(crate) queue: QueueName,
     pub(crate) meta: Metadata,
@@ -22,7 +22,7 @@ pub(crate) struct EndedWork {
     pub(crate) was_waiting: bool,
 }
 
-impl EndedWork {
+impl FinishEvent {
     /// Returns what a change of `job` ended, if anything. Of an array, only the elements count.
     pub(in crate::queue) fn from_change(
         change: &Change,
@@ -53,7 +53,7 @@ impl EndedWork {
 impl Machine {
     /// Removes the records of the last command, so that clones of the machine do not copy them.
     /// Omits attempts that asked for a free retry, which neither completed nor failed.
-    pub(crate) fn drain_ended_work(&mut self) -> impl Iterator<Item = EndedWork> {
+    pub(crate) fn drain_finish_events(&mut self) -> impl Iterator<Item = FinishEvent> {
         let postponed = &self.postponed.0;
         let all = self.ended_work.0.drain(..);
         all.filter(move |it| it.what != What::Retrying || !postponed.contains(&it.job))

@@ -242,9 +242,9 @@ pub fn job_content(
     let mut fold = Fold::new(b'b');
     fold.bytes(queue.as_str().as_bytes()).u8(kind.code()).bytes(body);
     match options {
-        Some(options) if options.has_annotations() => {
+        Some(options) if options.has_non_identity_options() => {
             // A job that has only annotations is identical to a job without options.
-            let identity = options.without_annotations().to_bytes();
+            let identity = options.identity_options().to_bytes();
             if !identity.is_empty() {
                 fold.bytes(&identity);
             }
@@ -355,7 +355,8 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        let (queue, is_suspect, size) = (self.queue.clone(), self.is_suspect(), self.line_size());
+        let (queue, is_suspect, size) =
+            (self.queue.clone(), self.is_suspect(), self.scheduling_size_class());
         Lane { queue, rank: self.rank(), class: self.class(), is_suspect, size }
     }
 

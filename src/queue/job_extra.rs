@@ -218,7 +218,7 @@ impl Extra {
         };
         past.is_empty()
             && usage.is_empty()
-            && !options.as_ref().is_some_and(|options| options.has_annotations())
+            && !options.as_ref().is_some_and(|options| options.has_non_identity_options())
     }
 
     fn hash(&self) -> Content {
@@ -268,7 +268,8 @@ impl Extra {
         if let Some(constraints) = constraints {
             constraints.add_to_digest(&mut fold);
         }
-        if let Some(options) = options.as_ref().filter(|options| options.has_annotations()) {
+        if let Some(options) = options.as_ref().filter(|options| options.has_non_identity_options())
+        {
             hash_annotations(options, &mut fold);
         }
         if let Some(output) = output {

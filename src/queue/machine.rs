@@ -15,13 +15,13 @@ use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::lease::Lease;
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
-use crate::queue::apply::draining_workers::Draining;
+use crate::queue::apply::draining_workers::DrainingWorkers;
 use crate::queue::apply::job_changes::PriorState;
-use crate::queue::apply::results::ReaderState;
-use crate::queue::apply::stopping_attempts::Stopping;
+use crate::queue::apply::results::DependentState;
+use crate::queue::apply::stopping_attempts::StoppingAttempts;
 use crate::queue::calendar::Calendar;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
-use crate::queue::ended_work::EndedWork;
+use crate::queue::ended_work::FinishEvent;
 use crate::queue::index::bulk_operations::Operations;
 use crate::queue::index::crons::Crons;
 use crate::queue::index::dependencies::Dependencies;
@@ -83,8 +83,8 @@ pub struct Machine {
     pub(in crate::queue) dependencies: Dependencies,
     pub(in crate::queue) relations: Relations,
     pub(in crate::queue) submissions: Submissions,
-    pub(in crate::queue) stopping: Stopping,
-    pub(in crate::queue) draining: Draining,
+    pub(in crate::queue) stopping: StoppingAttempts,
+    pub(in crate::queue) draining: DrainingWorkers,
     pub(in crate::queue) leases: Leases,
     pub(in crate::queue) allocations: Allocations,
     pub(in crate::queue) bulk: Operations,
@@ -98,8 +98,8 @@ pub struct Machine {
     pub(in crate::queue) changes: Vec<Change>,
     /// See [`Machine::postponed_jobs`].
     pub(in crate::queue) postponed: Memo<BTreeSet<JobId>>,
-    /// See [`Machine::drain_ended_work`].
-    pub(in crate::queue) ended_work: Memo<Vec<EndedWork>>,
+    /// See [`Machine::drain_finish_events`].
+    pub(in crate::queue) ended_work: Memo<Vec<FinishEvent>>,
     /// The jobs of crons that the current entry finished. Empty between entries.
     pub(in crate::queue) ended_cron_jobs: Vec<EndedCronJob>,
     /// The caller of the current entry. `None` between entries.
@@ -197,8 +197,8 @@ impl Machine {
             dependencies: Dependencies::default(),
             relations: Relations::default(),
             submissions: Submissions::default(),
-            stopping: Stopping::default(),
-            draining: Draining::default(),
+            stopping: StoppingAttempts::default(),
+            draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
             bulk: Operations::default(),
@@ -557,7 +557,7 @@ impl Machine {
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         match self.limit_excludes_disk_bytes() {
-            true => self.memory_bytes() - self.indexes.results().spare_memory_bytes(),
+            true => self.memory_bytes() - self.indexes.results().retained_element_bytes(),
             false => self.bytes(),
         }
     }
@@ -721,7 +721,7 @@ impl Machine {
         self.indexes.leave(slot);
         let (before, member) = (PriorState::from_job(slot), Member::from_job(slot));
         let waited = slot.waits();
-        let was = ReaderState::from_job(slot);
+        let was = DependentState::from_job(slot);
         let lease = self.leases.get(id);
         let is_attached = lease.is_none_or(|attempt| attempt.detachment.is_none());
         if slot.status == Status::Running
@@ -749,14 +749,14 @@ impl Machine {
             && let Some(grant) = self.allocations.grant_of(id)
             && (self.stopping.get(id).is_none() || is_planted(Bug::DeviceFreedOnCancel))
         {
-            self.registry.invalidate_cached_room(&grant.worker);
+            self.registry.invalidate_cached_capacity(&grant.worker);
             self.allocations.remove(id);
         }
         if waited != job.waits() {
             self.dependencies.update_edges(job, waited, job.waits());
         }
         if let Some(change) = before.diff(job) {
-            self.ended_work.0.extend(EndedWork::from_change(
+            self.ended_work.0.extend(FinishEvent::from_change(
                 &change,
                 job,
                 &self.calendar,
@@ -764,12 +764,12 @@ impl Machine {
             ));
             self.changes.push(change);
         }
-        let (now, sequence) = (ReaderState::from_job(job), job.sequence);
+        let (now, sequence) = (DependentState::from_job(job), job.sequence);
         if was != now {
             self.relations.update_dependent(job);
-            self.on_reader_state_change(id, was, now);
+            self.on_dependent_state_change(id, was, now);
         }
-        self.precompute_line_skyline(id, sequence);
+        self.cache_minimal_job_sizes(id, sequence);
     }
 
     /// Adds a job.
@@ -795,11 +795,11 @@ impl Machine {
             self.relations.add(&job);
         }
         self.submissions.add(&job);
-        let (id, state) = (job.id, ReaderState::from_job(&job));
+        let (id, state) = (job.id, DependentState::from_job(&job));
         let former = self.jobs.insert(id, Arc::new(job));
         assert!(former.is_none(), "two jobs have the same id");
         if state.is_some() {
-            self.on_reader_state_change(id, None, state);
+            self.on_dependent_state_change(id, None, state);
         }
     }
 

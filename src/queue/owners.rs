@@ -50,7 +50,7 @@ impl Machine {
             Some(new.id),
             options.and_then(|it| it.batch),
             key.as_ref().and_then(|key| self.uniques.holder(key, self.now)),
-            key.as_ref().and_then(|key| self.uniques.released_by(key)),
+            key.as_ref().and_then(|key| self.uniques.job_that_released_key(key)),
         ];
         named.into_iter().flatten().find(|id| self.belongs_to_other_owner(*id))
     }

@@ -14,7 +14,7 @@ use crate::raft::bootstrap::BootstrapPeers;
 use crate::raft::configuration::{self, Configurations};
 use crate::raft::durability::{DeferredOutput, Disk};
 use crate::raft::effects::Effects;
-use crate::raft::flow::Flow;
+use crate::raft::flow::WriteWindow;
 use crate::raft::follower::FollowerState;
 use crate::raft::healing::Healing;
 use crate::raft::log::Log;
@@ -77,7 +77,7 @@ pub struct Raft {
     pub(super) follower_state: FollowerState,
     pub(super) peers: Vec<Peer>,
     pub(super) leader_state: LeaderState,
-    pub(super) flow: Flow,
+    pub(super) flow: WriteWindow,
     pub(super) reads: Reads,
     pub(super) apply_state: ApplyState,
     /// `None` if this node is intact.
@@ -132,7 +132,7 @@ impl Raft {
             follower_state: FollowerState::default(),
             peers: Vec::new(),
             leader_state: LeaderState::default(),
-            flow: Flow::default(),
+            flow: WriteWindow::default(),
             reads: Reads::new(rng.between(0, READ_TOKEN_FIRST_MAX)),
             healing: boot.healing.then(|| Healing::new(rng.between(0, READ_TOKEN_FIRST_MAX))),
             bootstrap_peers: BootstrapPeers::default(),

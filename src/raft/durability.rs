@@ -26,7 +26,7 @@ pub(super) enum DeferredOutput {
 
 /// The batch that the disk is writing.
 #[derive(Clone, Debug)]
-struct Outstanding {
+struct InFlightBatch {
     seq: u64,
     hard: Option<HardState>,
     has_reset: bool,
@@ -49,7 +49,7 @@ pub(super) struct Disk {
     unwritten: Index,
     /// A snapshot that will replace the log when the next batch is written.
     reset: Option<SnapshotMeta>,
-    outstanding: Option<Outstanding>,
+    outstanding: Option<InFlightBatch>,
     seq: u64,
     /// How long the last batches took, and when the last one ended.
     recent_ticks: [u64; SYNCS_KEPT],
@@ -124,7 +124,8 @@ impl Disk {
         if let Some(meta) = reset {
             hash_meta(meta, into);
         }
-        if let Some(Outstanding { seq: _, hard, has_reset, upto, since: _, healed }) = outstanding {
+        if let Some(InFlightBatch { seq: _, hard, has_reset, upto, since: _, healed }) = outstanding
+        {
             (hard.is_some(), has_reset, upto, healed).hash(into);
             if let Some(hard) = hard {
                 hash_hard_state(*hard, names, into);
@@ -256,7 +257,7 @@ impl Raft {
         let reset = disk.reset.take();
         disk.seq += 1;
         disk.written_hard = self.hard;
-        disk.outstanding = Some(Outstanding {
+        disk.outstanding = Some(InFlightBatch {
             seq: disk.seq,
             hard,
             has_reset: reset.is_some(),

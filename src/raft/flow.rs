@@ -3,7 +3,7 @@
 
 use crate::raft::core::{Raft, Role};
 use crate::raft::message::Message;
-use crate::raft::meter::Meter;
+use crate::raft::meter::RateMeter;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId, TICK_MS};
@@ -26,23 +26,23 @@ const CATCH_UP_TICKS_MAX: u64 = 600_000 / TICK_MS;
 
 /// The leader's write window.
 #[derive(Clone, Debug)]
-pub(super) struct Flow {
+pub(super) struct WriteWindow {
     window_bytes_min: usize,
     /// The bytes committed recently, and when the last commit happened.
     recent_bytes: u64,
     committed_at: u64,
     /// The same bytes over a longer time.
-    committed: Meter,
+    committed: RateMeter,
 }
 
-impl Default for Flow {
+impl Default for WriteWindow {
     fn default() -> Self {
-        let committed = Meter::default();
+        let committed = RateMeter::default();
         Self { window_bytes_min: WINDOW_BYTES_MIN, recent_bytes: 0, committed_at: 0, committed }
     }
 }
 
-impl Flow {
+impl WriteWindow {
     pub(super) fn record_commit(&mut self, bytes: usize, now: u64) {
         self.recent_bytes = self.recent_bytes(now) + bytes as u64;
         self.committed_at = now;
@@ -138,7 +138,7 @@ impl Raft {
     }
 
     /// Returns whether a message should take a path on which it overtakes the entries in flight.
-    pub(crate) fn should_overtake_entries(&self, to: NodeId, message: &Message) -> bool {
+    pub(crate) fn should_use_control_link(&self, to: NodeId, message: &Message) -> bool {
         let may_overtake = matches!(message, Message::ReadIndexReply { .. })
             || matches!(message, Message::AppendEntries { prev_index: Index(0), entries, .. }
                 if entries.is_empty());
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn window_follows_the_commit_rate() {
-        let mut flow = Flow::default();
+        let mut flow = WriteWindow::default();
         (1..=1000).for_each(|tick| flow.record_commit(10_000, tick));
         let expected = 10_000 * WINDOW_TICKS;
         assert!((expected - 100..=expected).contains(&flow.recent_bytes(1000)));

@@ -12,13 +12,13 @@ const SLOTS: usize = 4;
 pub(crate) const METERED_TICKS: u64 = (SLOTS as u64 + 1) * SLOT_TICKS;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Meter {
+pub(crate) struct RateMeter {
     /// The bytes of the newest slot, and of those before it.
     bytes: [u64; SLOTS + 1],
     newest_slot: u64,
 }
 
-impl Meter {
+impl RateMeter {
     pub(crate) fn add(&mut self, bytes: u64, now: u64) {
         let passed = (now / SLOT_TICKS).saturating_sub(self.newest_slot);
         self.newest_slot += passed;
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn rate_counts_only_completed_intervals() {
-        let mut meter = Meter::default();
+        let mut meter = RateMeter::default();
         (0..1000).for_each(|tick| meter.add(7, tick));
         assert_eq!(meter.bytes_per_s(1000), 700);
         assert_eq!(meter.bytes_per_s(1100), 350);

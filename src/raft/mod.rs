@@ -26,7 +26,7 @@ pub mod status;
 mod transfer;
 
 #[cfg(feature = "server")]
-pub(crate) use meter::{METERED_TICKS, Meter};
+pub(crate) use meter::{METERED_TICKS, RateMeter};
 #[cfg(feature = "server")]
 pub(crate) use progress::ReceiveReport;
 

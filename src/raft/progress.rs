@@ -6,7 +6,7 @@
 //! because any byte counts.
 
 use crate::raft::core::{Raft, Role};
-use crate::raft::meter::Meter;
+use crate::raft::meter::RateMeter;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::raft::quorum::majority;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -42,7 +42,7 @@ pub(super) struct Progress {
     snapshot_bytes: u64,
     /// The entries and snapshot chunks that it has stored. One message can take longer than the
     /// meter covers, so its parts count as they arrive.
-    stored: Meter,
+    stored: RateMeter,
     /// What `stored` includes of the messages in flight.
     counted_bytes: u64,
 }

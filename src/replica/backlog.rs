@@ -52,7 +52,7 @@ impl<W> Backlog<W> {
 
 impl<W> Replica<W> {
     /// Serves a request or a group of submits now, unless it has to wait.
-    pub(super) fn serve_or_hold(&mut self, input: Input<W>) {
+    pub(super) fn serve_or_enqueue(&mut self, input: Input<W>) {
         let is_proposal = is_proposal(&input);
         let is_behind_others =
             !self.backlog.queue(is_proposal).is_empty() && self.needs_replication_window(&input);

@@ -15,7 +15,7 @@ use crate::replica::backlog::Backlog;
 use crate::replica::capacity::Capacity;
 use crate::replica::capacity::cycle_searches::CycleSearchBudget;
 use crate::replica::compaction::Compaction;
-use crate::replica::drafts::Drafts;
+use crate::replica::drafts::ProposalBatches;
 use crate::replica::health::HealthState;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::leader::crash_attribution::deaths_of;
@@ -83,7 +83,7 @@ pub(super) struct Applied {
 
 /// The state that the phases of a turn share.
 #[derive(Debug, Default)]
-pub(super) struct Step {
+pub(super) struct TurnState {
     /// Set if any input has arrived. Disk syncs and peer messages do not count.
     pub(super) has_new_work: bool,
     pub(super) cycle_searches: CycleSearchBudget,
@@ -101,7 +101,7 @@ pub(super) struct Step {
 /// If this state changes during a turn, the last phases of the turn must run even if there is no
 /// new work.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Progress {
+struct ProgressMarker {
     applied_index: Index,
     configuration_index: Index,
     term: Term,
@@ -127,7 +127,7 @@ pub struct Replica<W> {
     pub(super) lease_timers: LeaseTimers,
     pub(super) zones: Zones,
     pub(super) backlog: Backlog<W>,
-    pub(super) drafts: Drafts<W>,
+    pub(super) drafts: ProposalBatches<W>,
     pub(super) proposal_cache: ProposalCache,
     pub(super) waiters: Waiters<W>,
     pub(super) callers: Callers<W>,
@@ -142,7 +142,7 @@ pub struct Replica<W> {
     pub(super) view: Option<View>,
     pub(super) stopping: bool,
     local_worker: Option<(WorkerId, Incarnation)>,
-    pub(super) step: Step,
+    pub(super) step: TurnState,
     pub(super) out: Output<W>,
 }
 
@@ -180,7 +180,7 @@ impl<W> Replica<W> {
             lease_timers: LeaseTimers::default(),
             zones: Zones::built_in(),
             backlog: Backlog::default(),
-            drafts: Drafts::default(),
+            drafts: ProposalBatches::default(),
             proposal_cache: ProposalCache::default(),
             waiters: Waiters::default(),
             callers: Callers::default(),
@@ -193,7 +193,7 @@ impl<W> Replica<W> {
             view: None,
             stopping: false,
             local_worker: None,
-            step: Step::default(),
+            step: TurnState::default(),
             out: Output::default(),
         }
     }
@@ -277,7 +277,7 @@ impl<W> Replica<W> {
 
     fn propose_requests(&mut self) {
         self.process_backlog();
-        self.propose_drafts();
+        self.propose_buffered();
         self.refill_slots();
         self.transfer_before_shutdown();
         self.request_read_index();
@@ -326,8 +326,8 @@ impl<W> Replica<W> {
         std::mem::take(&mut self.out)
     }
 
-    fn progress_marker(&self) -> Progress {
-        Progress {
+    fn progress_marker(&self) -> ProgressMarker {
+        ProgressMarker {
             applied_index: self.machine.applied_index(),
             configuration_index: self.raft.configuration_index(),
             term: self.raft.term(),
@@ -416,7 +416,7 @@ impl<W> Replica<W> {
                 self.raft.snapshot_received(from, &meta);
             }
             Input::SnapshotSent { to, outcome } => self.raft.snapshot_sent(to, outcome),
-            Input::Request { .. } | Input::Submits { .. } => self.serve_or_hold(input),
+            Input::Request { .. } | Input::Submits { .. } => self.serve_or_enqueue(input),
             Input::LocalWorker { worker, incarnation } => {
                 self.local_worker = Some((worker, incarnation));
                 self.resend_local_assignments();
@@ -514,7 +514,7 @@ impl<W> Replica<W> {
         self.reads.history.begin_anew(meta.index);
         self.out.discard.extend(self.reads.past.reset(&self.machine));
         self.resend_local_assignments();
-        self.recheck_parked();
+        self.recheck_long_polls();
     }
 
     fn apply(&mut self, entry: &Entry) {
@@ -679,7 +679,7 @@ impl<W> Replica<W> {
         let command = self.attribute_to_caller(command);
         let (level, needed) = (self.raft.configuration().level, command.level());
         assert!(needed <= level || is_planted(Bug::BelowLevel), "{needed} is above level {level}");
-        let (now, first) = self.next_stamp();
+        let (now, first) = self.next_timestamp();
         if let Some(first) = first {
             self.append_command(first)?;
         }

@@ -8,7 +8,7 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::Usage;
 use crate::replica::core::Replica;
-use crate::replica::leader::refill::Refills;
+use crate::replica::leader::refill::UnappliedEntries;
 use crate::replica::waiters::{Report, Submit, Waits};
 use crate::types::{Level, Ticks};
 use crate::wire::message::{Refusal, Reply};
@@ -21,19 +21,23 @@ const ENTRY_ITEMS_MAX: usize = 128;
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
-pub(super) struct Drafts<W> {
-    jobs: Draft<NewJob, Submit<W>>,
-    updates: Draft<AttemptReport, Report<W>>,
-    checkpoints: Draft<CheckpointWrite, Report<W>>,
+pub(super) struct ProposalBatches<W> {
+    jobs: ProposalBatch<NewJob, Submit<W>>,
+    updates: ProposalBatch<AttemptReport, Report<W>>,
+    checkpoints: ProposalBatch<CheckpointWrite, Report<W>>,
 }
 
-impl<W> Default for Drafts<W> {
+impl<W> Default for ProposalBatches<W> {
     fn default() -> Self {
-        Self { jobs: Draft::default(), updates: Draft::default(), checkpoints: Draft::default() }
+        Self {
+            jobs: ProposalBatch::default(),
+            updates: ProposalBatch::default(),
+            checkpoints: ProposalBatch::default(),
+        }
     }
 }
 
-impl<W> Drafts<W> {
+impl<W> ProposalBatches<W> {
     pub(super) fn bytes(&self) -> usize {
         self.jobs.bytes + self.updates.bytes + self.checkpoints.bytes
     }
@@ -41,7 +45,7 @@ impl<W> Drafts<W> {
 
 /// The items of a future entry, and the requests that supplied those items.
 #[derive(Debug)]
-struct Draft<T, R> {
+struct ProposalBatch<T, R> {
     items: Vec<T>,
     bytes: usize,
     requests: Vec<R>,
@@ -49,13 +53,13 @@ struct Draft<T, R> {
     arrived: Option<Ticks>,
 }
 
-impl<T, R> Default for Draft<T, R> {
+impl<T, R> Default for ProposalBatch<T, R> {
     fn default() -> Self {
         Self { items: Vec::new(), bytes: 0, requests: Vec::new(), arrived: None }
     }
 }
 
-impl<T, R> Draft<T, R> {
+impl<T, R> ProposalBatch<T, R> {
     fn add(&mut self, item: T, bytes: usize, arrived: Ticks) {
         self.items.push(item);
         self.bytes += bytes;
@@ -69,7 +73,7 @@ impl<T, R> Draft<T, R> {
 
 impl<W> Replica<W> {
     /// Adds the accepted jobs of one request to the next entry.
-    pub(super) fn draft_jobs(
+    pub(super) fn buffer_jobs(
         &mut self,
         request: Submit<W>,
         jobs: impl IntoIterator<Item = NewJob>,
@@ -86,7 +90,12 @@ impl<W> Replica<W> {
     }
 
     /// Adds reports to the next entry. None of them may say what happens next.
-    pub(super) fn draft_reports(&mut self, updates: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+    pub(super) fn buffer_reports(
+        &mut self,
+        updates: Vec<AttemptReport>,
+        waiter: W,
+        arrived: Ticks,
+    ) {
         if updates.is_empty() {
             self.respond(waiter, Reply::Updated(Vec::new()));
             return;
@@ -120,7 +129,7 @@ impl<W> Replica<W> {
     }
 
     /// Adds a checkpoint to the next entry.
-    pub(super) fn draft_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
+    pub(super) fn buffer_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
         let refusal = write.validation_error().map(Refusal::invalid);
@@ -159,20 +168,15 @@ impl<W> Replica<W> {
 
     /// Proposes this turn's drafts. Submits go last, because the others drain the queue and there
     /// may be room for only one entry. A checkpoint must precede its attempt's report.
-    pub(super) fn propose_drafts(&mut self) {
+    pub(super) fn propose_buffered(&mut self) {
         self.propose_updates();
         self.propose_jobs();
     }
 
     /// Proposes the drafts first and the command second. The requests of one connection thus start
     /// in order (see `wire-spec.md`).
-    pub(super) fn propose_after_drafts(
-        &mut self,
-        command: Command,
-        arrived: Ticks,
-        waits: Waits<W>,
-    ) {
-        self.propose_drafts();
+    pub(super) fn flush_and_propose(&mut self, command: Command, arrived: Ticks, waits: Waits<W>) {
+        self.propose_buffered();
         self.propose(command, arrived, waits);
     }
 
@@ -200,7 +204,7 @@ impl<W> Replica<W> {
         if let Some(arrived) = self.drafts.updates.arrived {
             let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
-            let summaries = Refills::summarize_for_scheduling(&draft.items);
+            let summaries = UnappliedEntries::summarize_for_scheduling(&draft.items);
             if let Some(index) = self.propose(report_command(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {

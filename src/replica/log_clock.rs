@@ -92,7 +92,7 @@ impl LogClock {
     /// Returns the timestamp for an entry proposed now, in a cluster with `voters` voters.
     pub fn stamp(&mut self, wall: Millis, now: Ticks, voters: usize) -> Millis {
         let steady = extrapolate((self.stamp, self.at), now);
-        (self.stamp, self.half_ms) = self.next_stamp(wall, now, voters);
+        (self.stamp, self.half_ms) = self.next_timestamp(wall, now, voters);
         self.at = now;
         self.has_skipped_downtime |= self.stamp.since(steady) >= LONG_DOWNTIME_MS;
         if self.anchor.is_none() {
@@ -118,7 +118,7 @@ impl LogClock {
     /// Returns the timestamp that an entry proposed now would get.
     #[must_use]
     pub fn peek(&self, wall: Millis, now: Ticks, voters: usize) -> Millis {
-        self.next_stamp(wall, now, voters).0
+        self.next_timestamp(wall, now, voters).0
     }
 
     /// Returns how far `time` is ahead of a majority of the wall clocks. The result is negative if
@@ -141,7 +141,7 @@ impl LogClock {
     }
 
     /// Computes the next timestamp and the new value of `half_ms`.
-    fn next_stamp(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
+    fn next_timestamp(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
         let steady = extrapolate((self.stamp, self.at), now);
         let median = match (self.median(wall, now, voters), self.offset) {
             (None, _) => return (steady, self.half_ms),

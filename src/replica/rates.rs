@@ -206,7 +206,7 @@ impl Rates {
     /// Counts by task the jobs and attempts that the last entry ended. `term` is that entry's.
     pub(super) fn record_finished(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
         let wall = machine.applied_wall_time();
-        for work in machine.drain_ended_work() {
+        for work in machine.drain_finish_events() {
             self.tasks.record_finished(&work, wall);
             self.totals.record(&work, term, now);
         }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_response_shortens_readiness() {
+    fn readiness_expires_sooner_after_a_slow_confirmation() {
         let mut readiness = Readiness::default();
         assert!(readiness.should_check(LEADER, Ticks(10)));
         assert!(!readiness.should_check(LEADER, Ticks(400)));

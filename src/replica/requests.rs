@@ -50,16 +50,16 @@ impl<W> Replica<W> {
                 }
             }
             Request::UpdateJobStatus(update) => {
-                self.draft_reports(vec![update.into()], waiter, arrived)
+                self.buffer_reports(vec![update.into()], waiter, arrived)
             }
             Request::BatchUpdateJobStatus(updates) => {
-                self.draft_reports(updates.into_iter().map(Into::into).collect(), waiter, arrived);
+                self.buffer_reports(updates.into_iter().map(Into::into).collect(), waiter, arrived);
             }
             Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
             Request::NoteAttempt(note) => {
                 self.propose_single(Command::NoteAttempt(note), waiter, arrived)
             }
-            Request::WriteCheckpoint(write) => self.draft_checkpoint(*write, waiter, arrived),
+            Request::WriteCheckpoint(write) => self.buffer_checkpoint(*write, waiter, arrived),
             Request::WaitForSignal(wait) => {
                 self.propose_single(Command::WaitForSignal(wait), waiter, arrived);
             }
@@ -212,7 +212,7 @@ impl<W> Replica<W> {
     /// applied. A refill therefore never overlooks a hold on a group.
     fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         if reports.iter().all(|report| report.next == NextStep::Usual) {
-            return self.draft_reports(reports, waiter, arrived);
+            return self.buffer_reports(reports, waiter, arrived);
         }
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         if let Some(refusal) = self.level_rejection(AttemptReport::required_level(&reports)) {
@@ -223,7 +223,7 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
-        self.propose_after_drafts(Command::ReportAttempts(reports), arrived, waits);
+        self.flush_and_propose(Command::ReportAttempts(reports), arrived, waits);
     }
 
     fn change_tokens(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
@@ -253,7 +253,7 @@ impl<W> Replica<W> {
         {
             return self.reject(waiter, refusal);
         }
-        self.propose_drafts();
+        self.propose_buffered();
         self.release_non_suspects_on_restart(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
@@ -290,7 +290,7 @@ impl<W> Replica<W> {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         match self.level_rejection(command.level()) {
             Some(refusal) => self.reject(waiter, refusal),
-            None => self.propose_after_drafts(command, arrived, Waits::Whole { waiter }),
+            None => self.flush_and_propose(command, arrived, Waits::Whole { waiter }),
         }
     }
 

@@ -303,7 +303,7 @@ impl<W> Replica<W> {
     }
 
     /// Rechecks all parked waiters after a snapshot has replaced the state.
-    pub(super) fn recheck_parked(&mut self) {
+    pub(super) fn recheck_long_polls(&mut self) {
         for (waiter, parked, deadline) in self.reads.parked.take_all() {
             match parked {
                 Parked::Jobs { ids, .. } => self.serve_job_wait(waiter, ids, deadline),

@@ -32,7 +32,7 @@ impl<W> Replica<W> {
         if let Some(refusal) = self.job_rejection(job, is_short) {
             return Err(refusal);
         }
-        if self.machine.has_no_room(job) && !self.capacity.take_full_queue_probe(self.now) {
+        if self.machine.has_no_room(job) && !self.capacity.admit_one_submit_per_tick(self.now) {
             return Err(queue_full_error());
         }
         self.charge_cycle_search_budget(job).map_or(Ok(()), Err)
@@ -54,7 +54,7 @@ impl<W> Replica<W> {
     fn submit_one(&mut self, mut job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.admit_or_reject(waiter, arrived) else { return };
         match self.record_owner(&mut job, &waiter).and_then(|()| self.admit_job(&job, is_short)) {
-            Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
+            Ok(()) => self.buffer_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.reject(waiter, refusal),
         }
     }
@@ -80,7 +80,7 @@ impl<W> Replica<W> {
             let results = refused.into_iter().flatten().map(Err).collect();
             return self.respond(waiter, Reply::SubmittedBatch(results));
         }
-        self.draft_jobs(Submit::Batch { waiter, ids, refused }, accepted, arrived);
+        self.buffer_jobs(Submit::Batch { waiter, ids, refused }, accepted, arrived);
     }
 
     /// Proposes an atomic submit in its own entry. The jobs are accepted or rejected together.
@@ -95,7 +95,7 @@ impl<W> Replica<W> {
         });
         match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {
             Ok(()) => {
-                self.propose_after_drafts(
+                self.flush_and_propose(
                     Command::SubmitAtomic(jobs),
                     arrived,
                     Waits::Atomic { waiter, ids },
@@ -115,7 +115,7 @@ impl<W> Replica<W> {
             return reject(position, SubmitOutcome::Invalid(fault));
         }
         if let Some(position) = jobs.iter().position(|job| self.machine.has_no_room(job))
-            && !self.capacity.take_full_queue_probe(self.now)
+            && !self.capacity.admit_one_submit_per_tick(self.now)
         {
             return reject(position, SubmitOutcome::Exhausted);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::collections;
 use crate::jobs::change::{Change, What};
-use crate::queue::ended_work::EndedWork;
+use crate::queue::ended_work::FinishEvent;
 use crate::queue::machine::Machine;
 use crate::types::{Millis, QueueName};
 
@@ -103,7 +103,7 @@ impl TaskSeries {
         }
     }
 
-    fn add_finished(&mut self, now: Millis, work: &EndedWork) {
+    fn add_finished(&mut self, now: Millis, work: &FinishEvent) {
         let events = TaskEvents {
             submitted: 0,
             completed: u64::from(work.what == What::Completed),
@@ -178,7 +178,7 @@ impl TaskRates {
         }
     }
 
-    pub(super) fn record_finished(&mut self, work: &EndedWork, now: Millis) {
+    pub(super) fn record_finished(&mut self, work: &FinishEvent, now: Millis) {
         let task = work.task();
         if matches!(work.what, What::Completed | What::Failed)
             && !task.is_empty()

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::jobs::change::What;
-use crate::queue::ended_work::EndedWork;
+use crate::queue::ended_work::FinishEvent;
 use crate::replica::task_rates::TASKS_MAX;
 use crate::types::{QueueName, TICK_MS, Term, Ticks};
 
@@ -47,7 +47,7 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, work: &EndedWork) {
+    fn add(&mut self, work: &FinishEvent) {
         self.completed += u64::from(work.what == What::Completed);
         self.failed += u64::from(work.what == What::Failed);
         self.cancelled += u64::from(work.what == What::Cancelled);
@@ -121,7 +121,7 @@ impl TaskTotals {
     }
 
     /// Counts work that an entry of `term` ended, if this process proposed that entry.
-    pub(super) fn record(&mut self, work: &EndedWork, term: Term, now: Ticks) {
+    pub(super) fn record(&mut self, work: &FinishEvent, term: Term, now: Ticks) {
         if !self.own_terms.contains(&term) {
             return;
         }
@@ -180,8 +180,8 @@ mod tests {
 
     const OWN: Term = Term(3);
 
-    fn completed_work(task: &str, ms: u64) -> EndedWork {
-        EndedWork {
+    fn completed_work(task: &str, ms: u64) -> FinishEvent {
+        FinishEvent {
             job: JobId([1; 16]),
             queue: QueueName::default(),
             meta: [("task", task)].into_iter().collect(),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn new_series_displace_only_idle_ones() {
+    fn new_metric_series_evict_only_idle_ones() {
         let mut totals = leader();
         let mut note = |task: &str, now| totals.record(&completed_work(task, 1), OWN, Ticks(now));
         (0..TASKS_MAX).for_each(|n| note(&n.to_string(), 0));

@@ -108,7 +108,7 @@ pub(super) enum EventKind {
         from: NodeId,
         to: NodeId,
         token: u64,
-        step: Step,
+        step: TransferStep,
     },
     SnapshotEnded {
         from: NodeId,
@@ -151,7 +151,7 @@ pub(super) enum EventKind {
 
 /// The next step of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum TransferStep {
     Connect,
     NoVerdict,
     Chunk,

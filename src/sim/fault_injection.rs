@@ -4,10 +4,10 @@ use fastrand::Rng;
 
 use crate::replica::input::Input;
 use crate::sim::actors::crons::CronPatience;
-use crate::sim::cluster::network::Temporary;
+use crate::sim::cluster::network::Expiring;
 use crate::sim::cluster::node::{Node, PendingDamage};
 use crate::sim::event::EventKind;
-use crate::sim::faults::{FaultAction, Nodes, Victim};
+use crate::sim::faults::{FaultAction, NodeSet, Victim};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, node_index};
 use crate::types::NodeId;
@@ -139,28 +139,28 @@ impl World {
                 self.pause(Victim::Leader, for_ms);
             }
             FaultAction::Lose { percent, for_ms } => {
-                self.network.loss_percent = Temporary::new(percent, now + for_ms)
+                self.network.loss_percent = Expiring::new(percent, now + for_ms)
             }
             FaultAction::Repeat { percent, for_ms } => {
-                self.network.duplicate_percent = Temporary::new(percent, now + for_ms);
+                self.network.duplicate_percent = Expiring::new(percent, now + for_ms);
             }
             FaultAction::Delay { ms, for_ms } => {
-                self.network.delay = Temporary::new(ms, now + for_ms)
+                self.network.delay = Expiring::new(ms, now + for_ms)
             }
             FaultAction::BreakTransfers { percent, for_ms } => {
-                self.network.misrouted = Temporary::new(percent, now + for_ms);
+                self.network.misrouted = Expiring::new(percent, now + for_ms);
             }
             FaultAction::Pause { who, for_ms } => self.pause(who, for_ms),
             FaultAction::Starve { who, every_ms, for_ms } => {
                 self.for_each_victim(who, |node| {
-                    node.starved = Temporary::new(every_ms, now + for_ms)
+                    node.starved = Expiring::new(every_ms, now + for_ms)
                 });
             }
             FaultAction::Jump { who, by_ms } => {
                 self.for_each_victim(who, |node| node.wall_ahead_ms += by_ms)
             }
             FaultAction::SlowDisk { who, sync_ms, for_ms } => {
-                self.for_each_victim(who, |node| node.slow = Temporary::new(sync_ms, now + for_ms));
+                self.for_each_victim(who, |node| node.slow = Expiring::new(sync_ms, now + for_ms));
             }
             FaultAction::HangDisk { who, for_ms } => {
                 self.for_each_victim(who, |node| {
@@ -208,8 +208,8 @@ impl World {
     fn isolate_leader(&mut self, leave: bool, reach: bool, for_ms: u64) {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
-        let it = Nodes(1 << node_index(leader));
-        let others = Nodes(!it.0);
+        let it = NodeSet(1 << node_index(leader));
+        let others = NodeSet(!it.0);
         if leave {
             self.network.partition(now, it, others, false, 0, for_ms);
         }
@@ -272,8 +272,8 @@ impl World {
         self.return_old_disks();
         for id in (1..=self.plan.nodes).map(NodeId) {
             let Some(node) = self.node(id) else { continue };
-            node.starved = Temporary::default();
-            node.slow = Temporary::default();
+            node.starved = Expiring::default();
+            node.slow = Expiring::default();
             node.hung_until = 0;
             node.full_until = 0;
             node.disk.set_full(false);

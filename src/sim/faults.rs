@@ -10,9 +10,9 @@ use crate::types::{NodeId, TICK_MS};
 
 /// A set of nodes, in which bit 0 is node 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Nodes(pub(super) u8);
+pub(super) struct NodeSet(pub(super) u8);
 
-impl Nodes {
+impl NodeSet {
     #[must_use]
     pub(super) fn contains(self, id: NodeId) -> bool {
         id.0 >= 1 && id.0 <= 8 && self.0 >> (id.0 - 1) & 1 == 1
@@ -41,7 +41,7 @@ impl Nodes {
     }
 }
 
-impl fmt::Display for Nodes {
+impl fmt::Display for NodeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> =
             (1..=8).filter(|id| self.contains(NodeId(*id))).map(|id| id.to_string()).collect();
@@ -52,7 +52,7 @@ impl fmt::Display for Nodes {
 /// The nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Victim {
-    Of(Nodes),
+    Of(NodeSet),
     /// The leader at the time of the fault.
     Leader,
 }
@@ -74,7 +74,7 @@ pub(super) enum FaultAction {
     Crash { who: Victim, power: bool, torn: bool, down_ms: u64, again: Option<u64> },
     /// Drops messages between two sets of nodes, in one or both directions. A flapping partition
     /// does so intermittently.
-    Cut { from: Nodes, to: Nodes, both: bool, flap_ms: u64, for_ms: u64 },
+    Cut { from: NodeSet, to: NodeSet, both: bool, flap_ms: u64, for_ms: u64 },
     /// Drops the leader's outgoing messages, incoming messages, or both.
     LeaderAlone { leave: bool, reach: bool, for_ms: u64 },
     /// Drops a percentage of all messages.
@@ -106,7 +106,7 @@ pub(super) enum FaultAction {
     Rot { node: NodeId, seed: u64, down_ms: u64, heal_after_ms: Option<u64> },
     /// Some nodes restart with empty disks while the other nodes keep the data. The old disks
     /// return before the empty nodes can time out and bootstrap their own cluster.
-    NewDisks { who: Nodes, for_ms: u64 },
+    NewDisks { who: NodeSet, for_ms: u64 },
     /// A node is upgraded or downgraded.
     Program { node: NodeId, is_older: bool },
     /// A worker dies or pauses, and returns later.
@@ -376,7 +376,7 @@ pub(super) fn generate_faults(
     if groups.disk && !calm && nodes > 1 && sleep.bool() {
         faults.extend(recurring_faults(rounds, NEW_DISKS_INTERVAL_MS_MAX, sleep, |rng| {
             let for_ms = rng.u64(300..NEW_DISKS_MS_MAX);
-            let what = FaultAction::NewDisks { who: Nodes::random_subset(rng, nodes), for_ms };
+            let what = FaultAction::NewDisks { who: NodeSet::random_subset(rng, nodes), for_ms };
             (what, for_ms + rng.u64(0..NEW_DISKS_INTERVAL_MS_MAX))
         }));
     }
@@ -435,7 +435,7 @@ pub(super) fn with_outages(
         let what = match rng.u32(0..6) {
             0 => FaultAction::Worker { seed: rng.u64(..) },
             1 if groups.time => FaultAction::Jump {
-                who: Victim::Of(Nodes::all(nodes)),
+                who: Victim::Of(NodeSet::all(nodes)),
                 by_ms: rng.i64(2000..30_000),
             },
             _ => FaultAction::Disconnect { seed: rng.u64(..), for_ms: rng.u64(2000..max) },
@@ -486,7 +486,7 @@ fn recurring_faults(
 
 /// Picks a victim. The victim is often the leader, because leader faults matter most.
 fn random_victim(nodes: u64, rng: &mut Rng) -> Victim {
-    if rng.u32(0..3) == 0 { Victim::Leader } else { Victim::Of(Nodes::random_one(rng, nodes)) }
+    if rng.u32(0..3) == 0 { Victim::Leader } else { Victim::Of(NodeSet::random_one(rng, nodes)) }
 }
 
 /// Picks a duration: usually short, sometimes long enough for every node to notice.
@@ -500,15 +500,18 @@ fn random_action(kind: Kind, nodes: u64, rng: &mut Rng) -> FaultAction {
     let who = random_victim(nodes, rng);
     match kind {
         Kind::Crash => {
-            let who =
-                if rng.u32(0..4) == 0 { Victim::Of(Nodes::random_subset(rng, nodes)) } else { who };
+            let who = if rng.u32(0..4) == 0 {
+                Victim::Of(NodeSet::random_subset(rng, nodes))
+            } else {
+                who
+            };
             let again = (rng.u32(0..8) == 0).then(|| rng.u64(0..20));
             // Some nodes stay down long enough to need a snapshot.
             FaultAction::Crash { who, power: rng.bool(), torn: rng.bool(), down_ms: for_ms, again }
         }
         Kind::PowerAll => {
             let again = (rng.u32(0..8) == 0).then(|| rng.u64(0..20));
-            let who = Victim::Of(Nodes::all(nodes));
+            let who = Victim::Of(NodeSet::all(nodes));
             FaultAction::Crash {
                 who,
                 power: true,
@@ -518,14 +521,14 @@ fn random_action(kind: Kind, nodes: u64, rng: &mut Rng) -> FaultAction {
             }
         }
         Kind::Halves | Kind::OneWay => {
-            let (from, both) = (Nodes::random_subset(rng, nodes), matches!(kind, Kind::Halves));
+            let (from, both) = (NodeSet::random_subset(rng, nodes), matches!(kind, Kind::Halves));
             FaultAction::Cut { from, to: from.complement(nodes), both, flap_ms: 0, for_ms }
         }
         Kind::Bridge => {
             // One node can reach both halves, but the halves cannot reach each other.
-            let bridge = Nodes::random_one(rng, nodes);
-            let from = Nodes(Nodes::random_subset(rng, nodes).0 & !bridge.0);
-            let to = Nodes(from.complement(nodes).0 & !bridge.0);
+            let bridge = NodeSet::random_one(rng, nodes);
+            let from = NodeSet(NodeSet::random_subset(rng, nodes).0 & !bridge.0);
+            let to = NodeSet(from.complement(nodes).0 & !bridge.0);
             FaultAction::Cut { from, to, both: true, flap_ms: 0, for_ms }
         }
         Kind::LeaderAlone => {
@@ -533,7 +536,7 @@ fn random_action(kind: Kind, nodes: u64, rng: &mut Rng) -> FaultAction {
             FaultAction::LeaderAlone { leave, reach: !leave || rng.bool(), for_ms }
         }
         Kind::Flap => {
-            let from = Nodes::random_one(rng, nodes);
+            let from = NodeSet::random_one(rng, nodes);
             let flap_ms = rng.u64(30..600);
             FaultAction::Cut { from, to: from.complement(nodes), both: rng.bool(), flap_ms, for_ms }
         }
@@ -565,7 +568,7 @@ fn random_action(kind: Kind, nodes: u64, rng: &mut Rng) -> FaultAction {
         Kind::Worker => FaultAction::Worker { seed: rng.u64(..) },
         Kind::Guard => FaultAction::Guard { seed: rng.u64(..) },
         Kind::Stop => {
-            let who = if rng.u32(0..3) == 0 { Victim::Of(Nodes::all(nodes)) } else { who };
+            let who = if rng.u32(0..3) == 0 { Victim::Of(NodeSet::all(nodes)) } else { who };
             FaultAction::Stop { who, signals_all: rng.bool() }
         }
     }

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
-use crate::sim::hosts::Hosts;
+use crate::sim::hosts::HostFaultTrial;
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
 use crate::sim::{links, scenarios};
@@ -111,14 +111,14 @@ pub fn run(plan: Plan) -> Result<Report, Broken> {
 }
 
 fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
-    let (mut hosts, mut world) = (Hosts::new(&plan), World::new(plan.clone()));
+    let (mut hosts, mut world) = (HostFaultTrial::new(&plan), World::new(plan.clone()));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
         while world.step()? {
             restores.save_if_due(&world);
         }
         restores.run_restored(&mut world)?;
-        hosts.as_mut().map_or(Ok(()), Hosts::run)?;
+        hosts.as_mut().map_or(Ok(()), HostFaultTrial::run)?;
         Ok((scenarios::run(&plan)?, links::run(&plan)?))
     }));
     match outcome {

@@ -15,7 +15,7 @@ use crate::sim::actors::Actors;
 use crate::sim::actors::access::Access;
 use crate::sim::actors::crons::CronPatience;
 use crate::sim::checks::Checks;
-use crate::sim::checks::expiries::ExpiryWatch;
+use crate::sim::checks::expiries::ExpiryChecker;
 use crate::sim::checks::healing::HealingRequests;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::oracle::Oracle;
@@ -23,7 +23,7 @@ use crate::sim::cluster::network::Network;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::operator::{Operator, SPARES};
 use crate::sim::cluster::snapshot_transfers::Transfers;
-use crate::sim::cluster::storage::{Durable, Store};
+use crate::sim::cluster::storage::{DurableState, Store};
 use crate::sim::cluster::uplinks::Uplinks;
 use crate::sim::event::{Caller, EventKind, Queue, Requester};
 use crate::sim::faults::{Fault, Groups, generate_faults, with_member_changes, with_outages};
@@ -172,7 +172,7 @@ pub struct World {
     pub(super) queue: Queue,
     pub(super) nodes: Vec<Node>,
     /// The state known to be durable on each node's disk, in node order.
-    pub(super) durable: Vec<Durable>,
+    pub(super) durable: Vec<DurableState>,
     pub(super) network: Network,
     pub(super) uplinks: Uplinks,
     pub(super) transfers: Transfers,
@@ -192,7 +192,7 @@ pub struct World {
     actors_at: u64,
     pub(super) checks: Checks,
     pub(super) cron_patience: CronPatience,
-    pub(super) expiries: ExpiryWatch,
+    pub(super) expiries: ExpiryChecker,
     /// A third of the worlds have long attempts, and disconnect their workers.
     pub(super) has_long_attempts: bool,
     /// The last time at which the healed world's leader had a detached attempt.
@@ -251,7 +251,7 @@ impl World {
             now: BEGIN_MS,
             queue: Queue::default(),
             nodes: (1..=nodes).map(|id| Node::new(NodeId(id), rng.fork())).collect(),
-            durable: (1..=nodes).map(|_| Durable::default()).collect(),
+            durable: (1..=nodes).map(|_| DurableState::default()).collect(),
             network: Network::new(rng.fork()),
             uplinks: Uplinks::default(),
             transfers: Transfers::new(rng.fork()),
@@ -268,7 +268,7 @@ impl World {
             actors_at: 0,
             checks: Checks::default(),
             cron_patience: CronPatience::default(),
-            expiries: ExpiryWatch::default(),
+            expiries: ExpiryChecker::default(),
             has_long_attempts,
             detached_at: 0,
             report: Report::default(),

@@ -22,7 +22,7 @@ use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, remove_if_present};
 use crate::storage::error::{OpenError, is_out_of_space, is_unreadable};
 use crate::storage::format::HEADER_BYTES;
 use crate::storage::identity::{self, Keeper, LOCK};
-use crate::storage::log::next_segment::Background;
+use crate::storage::log::next_segment::SegmentPreallocator;
 use crate::storage::log::{Log, OPEN_MAX, lock, segment_name};
 use crate::storage::permissions::restrict_data_directory;
 use crate::storage::snapshot::{Snapshots, name_of};
@@ -36,9 +36,9 @@ const RETRIES_MAX: u32 = 14_400;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The log thread's state that a check needs.
-pub(super) struct Watched<'a, D: Disk> {
+pub(super) struct CheckContext<'a, D: Disk> {
     pub(super) log: &'a mut Log<D>,
-    pub(super) background: &'a mut Background<D::File>,
+    pub(super) background: &'a mut SegmentPreallocator<D::File>,
     /// The lock file that was taken at startup.
     pub(super) lock: Option<&'a File>,
     /// Whether to check every segment of a long log.
@@ -46,12 +46,12 @@ pub(super) struct Watched<'a, D: Disk> {
 }
 
 /// Hides the real file system from the log thread, which runs on any [`Disk`].
-pub(super) trait Watch<D: Disk>: Send {
+pub(super) trait FileChecker<D: Disk>: Send {
     /// Returns whether the current segment's name still refers to the file that is being written.
     fn is_attached(&self, log: &Log<D>) -> bool;
 
     /// Checks the files, and restores or reports them. After an error, the node must stop.
-    fn check(&mut self, watched: Watched<'_, D>) -> io::Result<()>;
+    fn check(&mut self, watched: CheckContext<'_, D>) -> io::Result<()>;
 }
 
 pub(super) struct FileWatch {
@@ -67,12 +67,12 @@ pub(super) struct FileWatch {
     restored: Option<u64>,
 }
 
-impl Watch<Directory> for FileWatch {
+impl FileChecker<Directory> for FileWatch {
     fn is_attached(&self, log: &Log<Directory>) -> bool {
         self.is_file_at_name(&log.file, &segment_name(log.segment())).unwrap_or(false)
     }
 
-    fn check(&mut self, mut watched: Watched<'_, Directory>) -> io::Result<()> {
+    fn check(&mut self, mut watched: CheckContext<'_, Directory>) -> io::Result<()> {
         for retry in 0..RETRIES_MAX {
             match self.check_once(&mut watched) {
                 // The operator may move the original back, so the copy must not get more records.
@@ -111,7 +111,7 @@ impl FileWatch {
     }
 
     /// The identity precedes the segments, so that a start after a crash reports what is missing.
-    fn check_once(&mut self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
+    fn check_once(&mut self, watched: &mut CheckContext<'_, Directory>) -> io::Result<()> {
         self.check_directory()?;
         self.check_lock(watched.lock)?;
         self.check_identity()?;
@@ -122,7 +122,7 @@ impl FileWatch {
 
     /// Drops the files that hold no data. One segment's space is enough for a restore, because each
     /// copy frees its original.
-    fn reclaim_space(&self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
+    fn reclaim_space(&self, watched: &mut CheckContext<'_, Directory>) -> io::Result<()> {
         while watched.log.remove_recyclable_file()? {}
         if watched.background.spare().is_some() {
             remove_if_present(&self.disk, &segment_name(watched.log.segment() + 1))?;
@@ -245,7 +245,7 @@ impl FileWatch {
     fn check_spare_segment(
         &self,
         log: &Log<Directory>,
-        background: &mut Background<File>,
+        background: &mut SegmentPreallocator<File>,
     ) -> io::Result<()> {
         let (number, name) = (log.segment() + 1, segment_name(log.segment() + 1));
         let Some(spare) = background.spare() else { return Ok(()) };

@@ -69,7 +69,7 @@ struct ScanState {
 }
 
 /// Where the records of one segment end.
-struct End {
+struct SegmentEnd {
     at: usize,
     records: u64,
     /// Whether an interrupted write left data after the last record.
@@ -130,7 +130,7 @@ pub fn check<D: Disk>(
 pub struct Survey<D: Disk> {
     scan: ScanState,
     segments: Files<D::File>,
-    ends: BTreeMap<u64, End>,
+    ends: BTreeMap<u64, SegmentEnd>,
     unfinished: Vec<String>,
     strays: Vec<String>,
 }
@@ -140,7 +140,7 @@ impl<D: Disk> Survey<D> {
     pub fn of(disk: &D, salt: u64) -> Result<Self, OpenError> {
         let mut scan = ScanState::default();
         let mut segments: Files<D::File> = BTreeMap::new();
-        let mut ends: BTreeMap<u64, End> = BTreeMap::new();
+        let mut ends: BTreeMap<u64, SegmentEnd> = BTreeMap::new();
         let Listing { numbers, unfinished, strays } = list(disk)?;
         for number in numbers {
             let name = segment_name(number);
@@ -219,7 +219,7 @@ impl<D: Disk> Survey<D> {
     /// Returns the log for reading without repair, with the term, vote and commit index.
     pub(super) fn into_read_only_log(self, disk: &D) -> (Shared<D::File>, HardState, Index) {
         let ScanState { blocks, payloads, hard, commit_index, .. } = self.scan;
-        (catalogue(disk, blocks, payloads, self.segments), hard, commit_index)
+        (build_shared_log_state(disk, blocks, payloads, self.segments), hard, commit_index)
     }
 
     /// Truncates a torn tail, makes the rest durable, and prepares for writing.
@@ -253,7 +253,7 @@ impl<D: Disk> Survey<D> {
         self.seal_last_record(file.as_ref(), number, from, length)?;
         disk.sync_dir().map_err(OpenError::io("the data directory"))?;
         let Self { scan, segments, .. } = self;
-        let shared = catalogue(disk, scan.blocks.clone(), scan.payloads, segments);
+        let shared = build_shared_log_state(disk, scan.blocks.clone(), scan.payloads, segments);
         let log = Log {
             disk: disk.clone(),
             salt,
@@ -317,7 +317,7 @@ impl<D: Disk> Survey<D> {
     }
 }
 
-fn catalogue<D: Disk>(
+fn build_shared_log_state<D: Disk>(
     disk: &D,
     blocks: Blocks,
     payloads: Payloads,
@@ -379,7 +379,7 @@ pub(crate) fn stray_log_file_warning(name: &str) -> String {
 /// Checks the previous segment against two invariants. A segment is created only after its
 /// predecessor has a record. A segment is written to only after its predecessor has ended cleanly.
 fn check_previous_segment(
-    ends: &BTreeMap<u64, End>,
+    ends: &BTreeMap<u64, SegmentEnd>,
     number: u64,
     has_records: bool,
 ) -> Result<(), OpenError> {
@@ -397,7 +397,12 @@ fn check_previous_segment(
 }
 
 impl ScanState {
-    fn read_segment(&mut self, bytes: &[u8], place: Place, name: &str) -> Result<End, OpenError> {
+    fn read_segment(
+        &mut self,
+        bytes: &[u8],
+        place: Place,
+        name: &str,
+    ) -> Result<SegmentEnd, OpenError> {
         let mut at = 0;
         let mut records = 0;
         let damaged = |at: usize, what: String| {
@@ -424,7 +429,7 @@ impl ScanState {
                 return damaged(at, what);
             }
             self.previous = Some((name.into(), at));
-            return Ok(End { at, records, is_torn: found.is_torn(at) });
+            return Ok(SegmentEnd { at, records, is_torn: found.is_torn(at) });
         }
     }
 

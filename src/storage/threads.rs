@@ -18,9 +18,9 @@ use crate::storage::damage::{Damage, DataFile};
 use crate::storage::disk::stopwatch::now;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::{OpenError, is_out_of_space};
-use crate::storage::file_watch::{FileWatch, Watch, Watched};
+use crate::storage::file_watch::{CheckContext, FileChecker, FileWatch};
 use crate::storage::identity::{self, Identity, Keeper, Mark};
-use crate::storage::log::next_segment::Background;
+use crate::storage::log::next_segment::SegmentPreallocator;
 use crate::storage::log::scrub::LogScrubber;
 use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
 use crate::storage::recover::{Recovery, open_log, resume};
@@ -160,7 +160,7 @@ enum LogTask<D: Disk> {
     /// the flag is set.
     Clean(Index, bool),
     Retire(u64),
-    Watch(Box<dyn Watch<D>>),
+    Watch(Box<dyn FileChecker<D>>),
     /// Checks all files, and then responds.
     Check(Sender<()>),
     /// Records the end of the log in the identity, and then responds.
@@ -271,7 +271,7 @@ pub fn open_on<D: Disk>(
     lock(&ready.log.shared()).alarm = alarm.clone();
     let keeper = Keeper::new(disk.clone(), identity);
     let snapshots = snapshots.with_alarm(alarm).with_keeper(keeper.clone());
-    let parts = Parts {
+    let parts = StorageParts {
         disk,
         salt: identity.salt,
         keeper,
@@ -287,7 +287,7 @@ pub fn open_on<D: Disk>(
     Ok(Opened { storage, recovered })
 }
 
-struct Parts<D: Disk> {
+struct StorageParts<D: Disk> {
     disk: D,
     salt: u64,
     keeper: Keeper<D>,
@@ -326,13 +326,13 @@ impl Drop for ThreadGuard {
     }
 }
 
-fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>> {
+fn start<D: Disk>(parts: StorageParts<D>, life: &ThreadGuard) -> io::Result<Storage<D>> {
     let (log, log_tasks) = channel::bounded(LOG_WAITING_MAX);
     let (reads, read_tasks) = bounded(READS_WAITING_MAX);
     let (images, image_tasks) = bounded(SNAPSHOTS_WAITING_MAX);
     let (shared, salt) = (parts.log.shared(), parts.salt);
     let bytes = parts.options.segment_bytes;
-    let background = Background::start(parts.disk, bytes, parts.spare, life.clone())?;
+    let background = SegmentPreallocator::start(parts.disk, bytes, parts.spare, life.clone())?;
     let writer = LogThread {
         log: parts.log,
         keeper: parts.keeper.clone(),
@@ -558,12 +558,12 @@ impl Storage {
 struct LogThread<D: Disk> {
     log: Log<D>,
     keeper: Keeper<D>,
-    background: Background<D::File>,
+    background: SegmentPreallocator<D::File>,
     snapshots: Sender<SnapshotTask>,
     tasks: channel::Receiver<LogTask<D>>,
     stats: Arc<Stats>,
     guard: ThreadGuard,
-    watch: Option<Box<dyn Watch<D>>>,
+    watch: Option<Box<dyn FileChecker<D>>>,
     check_at: Instant,
     inline: Option<InlineHandler>,
     /// A batch that waits for disk space, and when to try it again.
@@ -687,7 +687,12 @@ impl<D: Disk> LogThread<D> {
 
     fn check_files(&mut self, is_complete: bool) -> io::Result<()> {
         let Self { watch: Some(watch), log, background, guard, .. } = self else { return Ok(()) };
-        watch.check(Watched { log, background, lock: Option::as_ref(&guard.lock), is_complete })?;
+        watch.check(CheckContext {
+            log,
+            background,
+            lock: Option::as_ref(&guard.lock),
+            is_complete,
+        })?;
         self.check_at = now() + CHECK_INTERVAL;
         Ok(())
     }

@@ -11,7 +11,7 @@ use hyper::header::{
 };
 use hyper::{Method, StatusCode};
 
-use crate::client::client::{CallOptions, Client, Veto};
+use crate::client::client::{CallOptions, Client, RelayCheck};
 use crate::jobs::access::Pass;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
@@ -19,7 +19,7 @@ use crate::net::http::messages::{Admitted, Request, Response};
 use crate::net::http::unsent;
 use crate::net::permits::Places;
 use crate::net::shared::{Ctx, Site};
-use crate::net::stalls::Epoch;
+use crate::net::stalls::StallEpoch;
 use crate::transport::tls::Connector;
 use crate::types::JobId;
 use crate::web::cluster::Cluster;
@@ -119,7 +119,7 @@ impl Site for Pages {
     }
 
     fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let client = self.site.client.for_relay(pass, Arc::new(Epoch::current()));
+        let client = self.site.client.for_relay(pass, Arc::new(StallEpoch::current()));
         let forwarded = async move {
             let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
             reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
@@ -129,7 +129,7 @@ impl Site for Pages {
 }
 
 /// A write is not forwarded, or forwarded again, after a stall.
-impl Veto for Epoch {
+impl RelayCheck for StallEpoch {
     fn refusal(&self) -> Option<Refusal> {
         self.check().err()
     }
@@ -157,7 +157,7 @@ fn add_security_headers(answer: &mut Response) {
 
 async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
     let Pages { site, backlog } = pages;
-    let epoch = request.extensions().get().copied().unwrap_or_else(Epoch::current);
+    let epoch = request.extensions().get().copied().unwrap_or_else(StallEpoch::current);
     if let Err(refusal) = epoch.check() {
         return response::with_connection_close(response::refused(&refusal));
     }

@@ -532,7 +532,7 @@ impl From<&StatusUpdate> for UpdateBody {
         let Verdict { completed, exit_code, output, output_cut, error, layout } =
             update.verdict.clone();
         let StatusUpdate { job, fence, .. } = *update;
-        let (is_final, retry_after_ms, hold_group) = NextStep::Usual.to_keys();
+        let (is_final, retry_after_ms, hold_group) = NextStep::Usual.to_wire_fields();
         Self {
             job,
             fence,
@@ -557,8 +557,8 @@ impl From<&StatusUpdate> for UpdateBody {
 
 impl From<&AttemptReport> for UpdateBody {
     fn from(report: &AttemptReport) -> Self {
-        let (is_final, retry_after_ms, hold_group) = report.next.to_keys();
-        let counts = report.next.is_delay_using_attempt();
+        let (is_final, retry_after_ms, hold_group) = report.next.to_wire_fields();
+        let counts = report.next.is_delay_counted_as_retry();
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
         let Usage { cpu_ms, peak_memory_bytes, output_bytes } = report.usage;
@@ -573,7 +573,7 @@ impl UpdateBody {
     fn validate(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
-            .and_then(|next| next.with_counts_flag(self.counts))
+            .and_then(|next| next.with_counts_as_retry(self.counts))
             .and_then(|next| next.with_release_flags(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
@@ -608,7 +608,7 @@ impl From<&AttemptNote> for NoteBody {
             Note::Awaits(other) => (Some(other), NextStep::Usual),
             Note::Next(next) => (None, next),
         };
-        let (is_final, retry_after_ms, hold_group) = next.to_keys();
+        let (is_final, retry_after_ms, hold_group) = next.to_wire_fields();
         Self { job, fence, awaits, is_final, retry_after_ms, hold_group }
     }
 }

@@ -39,7 +39,7 @@ const SLICE_BYTES_MIN: usize = 64 << 10;
 /// Decodes `{id, queue, body: {payload}}` with the keys in the order that our clients use, and
 /// optionally `options: {group}`. Returns `None` for any other form and for invalid input.
 pub(super) fn decode_submit(body: &Bytes) -> Option<NewJob> {
-    let DecodedJob { id, queue, payload, options, rest } = job(body, None)?;
+    let DecodedJob { id, queue, payload, options, rest } = decode_leading_job(body, None)?;
     if !rest.is_empty() || payload.len() > BODY_BYTES_MAX {
         return None;
     }
@@ -61,7 +61,8 @@ pub(super) fn decode_submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
     let mut jobs: Vec<NewJob> = Vec::with_capacity(count);
     let mut left = reader.rest();
     for _ in 0..count {
-        let DecodedJob { id, queue, payload, options, rest } = job(left, jobs.last())?;
+        let DecodedJob { id, queue, payload, options, rest } =
+            decode_leading_job(left, jobs.last())?;
         jobs.push(NewJob { id, queue, body: Body::Payload(body.slice_ref(payload)), options });
         left = rest;
     }
@@ -77,7 +78,7 @@ struct DecodedJob<'a> {
     rest: &'a [u8],
 }
 
-fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<DecodedJob<'a>> {
+fn decode_leading_job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<DecodedJob<'a>> {
     let (has_options, rest) = match bytes {
         [0x83, rest @ ..] => (false, rest),
         [0x84, rest @ ..] => (true, rest),

@@ -14,9 +14,9 @@ use crate::types::{ClusterId, DirId, Index, Level, NodeId, Term};
 /// Maximum voters in a configuration.
 pub const VOTERS_MAX: usize = 7;
 
-pub(crate) struct Body<'a>(&'a mut BytesMut);
+pub(crate) struct BodyWriter<'a>(&'a mut BytesMut);
 
-impl<'a> Body<'a> {
+impl<'a> BodyWriter<'a> {
     /// Starts an array of `count` elements, and reserves `bytes`.
     pub(crate) fn array(out: &'a mut BytesMut, count: usize, bytes: usize) -> Self {
         out.reserve(bytes);

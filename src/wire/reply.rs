@@ -265,24 +265,24 @@ impl Reply {
 
     /// Like [`Reply::to_frame`], as a node sends it: `RESERVED` also has the key `marks_limits`.
     #[cfg(feature = "server")]
-    pub(crate) fn to_frame_with_limits_marker(&self, corr: u32) -> Frame {
+    pub(crate) fn to_frame_as_node(&self, corr: u32) -> Frame {
         let Self::Reserved(jobs) = self else { return self.to_frame(corr) };
         if !self.fits() {
-            return self.clone().fitting().to_frame_with_limits_marker(corr);
+            return self.clone().fitting().to_frame_as_node(corr);
         }
         Frame::new(kind::RESERVED, corr, named::encode(&ReservedOut { jobs, marks_limits: true }))
     }
 
-    /// Like [`Reply::encode`], for the frame of [`Reply::to_frame_with_limits_marker`].
+    /// Like [`Reply::encode`], for the frame of [`Reply::to_frame_as_node`].
     #[cfg(feature = "server")]
-    pub(crate) fn encode_with_limits_marker(
+    pub(crate) fn encode_as_node(
         &self,
         corr: u32,
         codec: &mut FrameCodec,
         out: &mut BytesMut,
     ) -> Result<(), FrameError> {
         if matches!(self, Self::Reserved(_)) {
-            return codec.encode(self.to_frame_with_limits_marker(corr), out);
+            return codec.encode(self.to_frame_as_node(corr), out);
         }
         self.encode(corr, codec, out)
     }

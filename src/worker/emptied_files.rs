@@ -21,7 +21,7 @@ pub(super) fn file_truncated_notice(stream: Stream, path: &str) -> String {
 }
 
 /// Returns the notices at the start of a log.
-pub(crate) fn notices_in(log: &[u8]) -> impl Iterator<Item = &str> {
+pub(crate) fn leading_truncation_notices(log: &[u8]) -> impl Iterator<Item = &str> {
     let lines = log.split(|byte| *byte == b'\n');
     lines
         .take_while(|it| FILE_EMPTIED.strip_from_log_start(it).is_some())

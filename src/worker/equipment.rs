@@ -151,13 +151,13 @@ impl EquipmentArgs {
 
     /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
     /// `memory_bytes` is the most that this process and its commands may use together.
-    pub(crate) fn build_equipment(
+    pub(crate) fn build_worker_setup(
         &self,
         worker: &WorkerId,
         is_named: bool,
         data: Option<&Path>,
         memory_bytes: Option<u64>,
-    ) -> Result<Equipment, String> {
+    ) -> Result<WorkerSetup, String> {
         let (path, is_temporary) = match (&self.output_dir, data) {
             // Each worker deletes the files that are not its own, so it needs its own directory.
             (Some(dir), _) => (dir.join(format!("{OUTPUT}-{worker}")), !is_named),
@@ -187,7 +187,7 @@ impl EquipmentArgs {
             });
             created.transpose()?;
         }
-        Ok(Equipment {
+        Ok(WorkerSetup {
             resources: self.declared_resources(memory_bytes, gpus::detect)?,
             selection: Selection::default(),
             files,
@@ -199,7 +199,7 @@ impl EquipmentArgs {
 
 /// A worker's resources and output files. By default it has neither.
 #[derive(Clone, Debug)]
-pub(crate) struct Equipment {
+pub(crate) struct WorkerSetup {
     pub(crate) resources: Resources,
     /// Only for a command worker.
     pub(crate) selection: Selection,
@@ -209,7 +209,7 @@ pub(crate) struct Equipment {
     pub(crate) is_never_cloned: bool,
 }
 
-impl Default for Equipment {
+impl Default for WorkerSetup {
     fn default() -> Self {
         Self {
             resources: Resources::default(),

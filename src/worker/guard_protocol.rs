@@ -64,7 +64,7 @@ pub(crate) struct Prolong {
 /// A frame on the order pipe. [`Order`] cannot gain variants, because it was released.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "orders are handled one at a time")]
-pub(super) enum AnyOrder {
+pub(super) enum GuardRequest {
     Order(Order),
     Prolong(Prolong),
     Configure(Configure),
@@ -296,12 +296,12 @@ impl Frames {
     }
 
     /// Like [`Frames::take`], for the order pipe.
-    pub(super) fn take_order(&mut self) -> io::Result<Option<AnyOrder>> {
+    pub(super) fn take_request(&mut self) -> io::Result<Option<GuardRequest>> {
         self.take_with(|body| match decode(body) {
-            Ok(order) => Ok(AnyOrder::Order(order)),
+            Ok(order) => Ok(GuardRequest::Order(order)),
             Err(error) => decode(body)
-                .map(AnyOrder::Prolong)
-                .or_else(|_| decode(body).map(AnyOrder::Configure))
+                .map(GuardRequest::Prolong)
+                .or_else(|_| decode(body).map(GuardRequest::Configure))
                 .or(Err(error)),
         })
     }
@@ -411,14 +411,14 @@ mod tests {
     }
 
     #[test]
-    fn lease_extensions_and_orders_decode_from_the_same_stream() {
+    fn lease_extensions_and_other_requests_decode_from_the_same_stream() {
         let (mut frames, prolong) = (Frames::default(), Prolong { fence: Fence(0), lease_ms: 1 });
         frames.push(&encode_frame(&prolong).unwrap());
         frames.push(&encode_frame(&Order::KillAll).unwrap());
         frames.push(&encode_frame(&"unknown").unwrap());
-        assert_eq!(frames.take_order().unwrap(), Some(AnyOrder::Prolong(prolong)));
-        assert_eq!(frames.take_order().unwrap(), Some(AnyOrder::Order(Order::KillAll)));
-        assert!(frames.take_order().is_err());
+        assert_eq!(frames.take_request().unwrap(), Some(GuardRequest::Prolong(prolong)));
+        assert_eq!(frames.take_request().unwrap(), Some(GuardRequest::Order(Order::KillAll)));
+        assert!(frames.take_request().is_err());
     }
 
     #[test]

@@ -182,7 +182,7 @@ pub fn end_survivors(notes: &Path) {
 /// Removes the guard's record from a copied directory. That guard belongs to the original, which
 /// may still be running commands on this host.
 pub(super) fn remove_copied_guard_name_file(notes: &Path) {
-    if secret_file::is_copy(notes) {
+    if secret_file::is_from_other_directory(notes) {
         let _was_missing = std::fs::remove_file(notes.join(NOTE)).is_err();
     }
 }

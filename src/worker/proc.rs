@@ -13,7 +13,7 @@ use rustix::thread::gettid;
 
 use crate::types::Fence;
 use crate::worker::guard::process_mark;
-use crate::worker::guard::process_mark::Mark;
+use crate::worker::guard::process_mark::AncestryMarker;
 
 pub(crate) const ENV_JOB_ID: &str = "RAFTQ_JOB_ID";
 
@@ -112,7 +112,7 @@ pub(super) fn process_trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, S
 /// Returns the fence of the command that a process descends from. Uses the process's mark if this
 /// guard set it. Otherwise uses the process's initial environment.
 pub(super) fn fence_of(pid: Pid) -> Option<Fence> {
-    let marked = Mark::read(pid).filter(|mark| mark.guard == own_guard_rlimit_marker());
+    let marked = AncestryMarker::read(pid).filter(|mark| mark.guard == own_guard_rlimit_marker());
     marked.map(|mark| mark.fence).or_else(|| parse_fence(&environ(pid)?))
 }
 
@@ -123,15 +123,16 @@ pub(super) fn own_guard_rlimit_marker() -> u64 {
 
 /// Returns whether a process descends from `guard`, according to its mark or environment.
 pub(super) fn descends_from(pid: Pid, guard: &str) -> bool {
-    Mark::read(pid).is_some_and(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard))
+    AncestryMarker::read(pid)
+        .is_some_and(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard))
         || environ(pid)
             .is_some_and(|environ| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
 }
 
 /// Returns the fence of the command of `guard` that a process descends from.
 pub(super) fn command_fence_under_guard(pid: Pid, guard: &str) -> Option<Fence> {
-    let marked =
-        Mark::read(pid).filter(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard));
+    let marked = AncestryMarker::read(pid)
+        .filter(|mark| mark.guard == process_mark::rlimit_marker_for_guard(guard));
     marked.map(|mark| mark.fence).or_else(|| {
         let environ = environ(pid)?;
         parse_fence(&environ).filter(|_| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))

@@ -17,7 +17,7 @@ use rustix::process::{getpid, set_child_subreaper};
 
 use crate::client::clock;
 use crate::client::error::Error;
-use crate::client::worker_protocol::{JobSource, Profile, RunnerKind, Timing};
+use crate::client::worker_protocol::{JobSource, ProtocolConfig, RunnerKind, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::MEMORY;
@@ -26,7 +26,7 @@ use crate::tasks::{self, Probe};
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
-use crate::worker::equipment::Equipment;
+use crate::worker::equipment::WorkerSetup;
 use crate::worker::gpus;
 use crate::worker::guard::cgroup;
 use crate::worker::guard_link::{FromGuard, Link};
@@ -94,7 +94,7 @@ pub enum Jobs {
 pub(crate) type Prepare = Box<dyn Fn(&mut Start) + Send>;
 
 /// Like [`Jobs`], but also allows commands by long poll.
-enum Feed {
+enum AssignmentSource {
     Jobs(Jobs),
     PolledCommands(Prepare),
 }
@@ -148,33 +148,38 @@ enum Message {
 impl Runner {
     /// Starts the guard and the worker's task. Fails with `InvalidInput` if `slots` is 0.
     pub fn start(config: Config, jobs: Jobs, host: impl Host) -> io::Result<Self> {
-        Self::start_with_equipment(config, Equipment::default(), jobs, host)
+        Self::start_with_setup(config, WorkerSetup::default(), jobs, host)
     }
 
     /// Like [`Runner::start`], for a worker with resources and output files.
-    pub(crate) fn start_with_equipment(
+    pub(crate) fn start_with_setup(
         config: Config,
-        equipment: Equipment,
+        equipment: WorkerSetup,
         jobs: Jobs,
         host: impl Host,
     ) -> io::Result<Self> {
-        Self::start_with(config, equipment, Feed::Jobs(jobs), Box::new(host))
+        Self::start_with(config, equipment, AssignmentSource::Jobs(jobs), Box::new(host))
     }
 
     /// Like [`Runner::start`], for a worker that gets commands by long poll, outside a node.
     pub(crate) fn start_long_poll_worker(
         config: Config,
-        equipment: Equipment,
+        equipment: WorkerSetup,
         prepare: Prepare,
         host: impl Host,
     ) -> io::Result<Self> {
-        Self::start_with(config, equipment, Feed::PolledCommands(prepare), Box::new(host))
+        Self::start_with(
+            config,
+            equipment,
+            AssignmentSource::PolledCommands(prepare),
+            Box::new(host),
+        )
     }
 
     fn start_with(
         config: Config,
-        equipment: Equipment,
-        feed: Feed,
+        equipment: WorkerSetup,
+        feed: AssignmentSource,
         host: Box<dyn Host>,
     ) -> io::Result<Self> {
         if config.slots == 0 {
@@ -186,7 +191,7 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
-        let Equipment { resources, selection, owner_group, files, is_never_cloned } = equipment;
+        let WorkerSetup { resources, selection, owner_group, files, is_never_cloned } = equipment;
         let process = process_secret::obtain_secret(config.notes.as_deref(), is_never_cloned);
         if process.is_none() && !selection.is_empty() {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
@@ -195,20 +200,20 @@ impl Runner {
         let cgroups = cgroup::prepare(config.slots, resources.get(MEMORY).is_some());
         let link = open_link(&config, &files, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
-            Feed::Jobs(Jobs::Commands(notices)) => {
+            AssignmentSource::Jobs(Jobs::Commands(notices)) => {
                 tasks::spawn(forward(notices, inbox.clone()));
                 (Serves::Commands, JobSource::Replica, None, None)
             }
-            Feed::Jobs(Jobs::Payloads { queues, exec }) => {
+            AssignmentSource::Jobs(Jobs::Payloads { queues, exec }) => {
                 (Serves::Payloads(queues), JobSource::LongPoll, Some(exec), None)
             }
-            Feed::PolledCommands(prepare) => {
+            AssignmentSource::PolledCommands(prepare) => {
                 (Serves::Commands, JobSource::LongPoll, None, Some(prepare))
             }
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
         let (runs, timing) = (RunnerKind::Commands, Timing::default());
-        let profile = Profile {
+        let profile = ProtocolConfig {
             worker,
             serves,
             tags,

@@ -165,7 +165,7 @@ fn every_field_of_every_json_route_is_bounded() {
 }
 
 #[test]
-fn forms_are_bounded() {
+fn oversized_web_forms_are_rejected() {
     let _machine = exclusive::machine();
     let node = CappedNode::start();
     let (text, rows) = ("x".repeat(VALUE_BYTES), list(r#"{"id":7}"#, 2_000_000));

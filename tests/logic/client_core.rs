@@ -160,7 +160,7 @@ fn redirect_loop_backs_off_after_three_hops() {
 }
 
 #[test]
-fn leader_in_welcome_avoids_a_redirect() {
+fn leader_named_in_the_handshake_avoids_a_redirect() {
     let mut world = World::new(submit(), 1);
     let Step::Reach(addrs) = world.step() else { panic!() };
     let first = addrs.first().unwrap().clone();

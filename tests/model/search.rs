@@ -155,7 +155,7 @@ fn planted_bug_is_caught() {
 /// Checks that the fingerprint omits nothing relevant: two states with the same fingerprint must
 /// have successors with the same fingerprints. `RAFTQ_STATES` sets how many are checked per scope.
 #[test]
-fn equal_fingerprints_have_equal_successors() {
+fn states_with_equal_fingerprints_have_equal_successor_states() {
     let asked = std::env::var("RAFTQ_STATES").ok();
     let states = asked.map_or(1_500, |text| text.parse().expect("RAFTQ_STATES is a number"));
     for scope in scopes(size()) {

@@ -16,10 +16,12 @@ fn test_failure_is_tolerated_only_after_a_long_enough_host_stall() {
 }
 
 #[test]
-fn single_try_mode_disables_repeats() {
+fn single_try_mode_never_reruns_a_failed_test() {
     if !is_single_try() {
         let mut child = Command::new(env::current_exe().unwrap());
-        child.args(["--exact", "repeats::single_try_mode_disables_repeats"]).env(SINGLE_TRY, "1");
+        child
+            .args(["--exact", "repeats::single_try_mode_never_reruns_a_failed_test"])
+            .env(SINGLE_TRY, "1");
         let report = String::from_utf8(child.output().unwrap().stdout).unwrap();
         return assert!(report.contains("ok. 1 passed"), "{report}");
     }

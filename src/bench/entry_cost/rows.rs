@@ -35,7 +35,12 @@ pub(crate) const ROWS: [Row; 49] = [
         15_000,
     ),
     ("SubmitJob", "each job depends on the next 64 jobs", submit_forward_references_cost, 650),
-    ("SubmitJob", "one job, among commands with unmatched tags", submit_past_unmet_tags_cost, 50),
+    (
+        "SubmitJob",
+        "one job, among commands with unmatched tags",
+        submit_behind_blocked_jobs_cost,
+        50,
+    ),
     (
         "SubmitJob",
         "one member per batch, each batch with 4,000 dependents",
@@ -295,7 +300,7 @@ fn tagged_job(number: u64, queue: &str) -> NewJob {
     job(number, queue, Options { tags: tags(&format!("host=away{number}")), ..Options::default() })
 }
 
-fn submit_past_unmet_tags_cost(jobs: u64) -> Cost {
+fn submit_behind_blocked_jobs_cost(jobs: u64) -> Cost {
     let mut fixture = Fixture::with_jobs((0..jobs).map(|number| tagged_job(number, "default")));
     fixture.start_jobs(1, 4, []);
     let mut node = Node::new(fixture);

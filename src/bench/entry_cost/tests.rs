@@ -6,7 +6,7 @@ use super::rows::ROWS;
 const JOBS: u64 = 2_000;
 
 #[test]
-fn worst_case_entries_are_accepted() {
+fn every_worst_case_benchmark_entry_is_accepted() {
     let jobs = std::env::var("RAFTQ_ENTRY_JOBS").map_or(JOBS, |it| it.parse().expect("a number"));
     let wanted = std::env::var("RAFTQ_ENTRY_ROWS").unwrap_or_default();
     println!("{:<22} {:>12} {:>9}  WORST ENTRY, WITH {jobs} JOBS", "COMMAND", "CPU", "STEPS");

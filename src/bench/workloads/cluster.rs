@@ -50,7 +50,7 @@ struct Network {
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        let session = Arc::new(Back::disconnected());
+        let session = Arc::new(Back::without_receiver());
         let network =
             Network { now: Ticks(0), messages: VecDeque::new(), session, responses: Vec::new() };
         let mut cluster = Self { nodes: NODES.map(Node::new), network, is_counting: false };
@@ -142,7 +142,7 @@ impl Node {
             seed: u128::from(id.0),
         };
         Self {
-            replica: Replica::new(config, boot, Machine::new(), turn_at(Ticks(0))),
+            replica: Replica::new(config, boot, Machine::new(), clock_reading_at(Ticks(0))),
             metrics: Metrics::default(),
             credentials: CredentialWatch::new(),
             wake_at: Ticks(0),
@@ -194,7 +194,7 @@ impl Node {
             inputs.push(Input::Submits { jobs, arrived });
         }
         loop {
-            let output = self.replica.turn(turn_at(net.now), std::mem::take(&mut inputs));
+            let output = self.replica.turn(clock_reading_at(net.now), std::mem::take(&mut inputs));
             self.credentials.poll(&self.replica);
             inputs.extend(output.persist.map(|batch| Input::Persisted { seq: batch.seq }));
             for (to, message) in output.send {
@@ -220,6 +220,6 @@ fn dir_id(node: NodeId) -> DirId {
     DirId(u128::from(node.0).to_be_bytes())
 }
 
-fn turn_at(now: Ticks) -> Turn {
+fn clock_reading_at(now: Ticks) -> Turn {
     Turn { now, wall: Millis(1_800_000_000_000 + now.0 * TICK_MS) }
 }

@@ -28,7 +28,7 @@ pub(in crate::cli) fn print_elements_hint(job: &JobView, session: &Session) {
 }
 
 /// Says how to apply a subcommand to the elements with this status, if the job is an array.
-pub(in crate::cli) fn suggest_for_elements(
+pub(in crate::cli) fn print_element_command_hint(
     job: &JobView,
     status: Status,
     subcommand: &str,
@@ -55,13 +55,13 @@ pub(super) fn suggest_retry(array: &JobView, session: &Session) {
     narrate(&format!("  To retry them: {program} {}", retry_command(&workflow, &[id])));
     let has_cancelled = array.members.is_some_and(|members| members.cancelled > 0);
     let cancelled = if has_cancelled { "the cancelled elements, and " } else { "" };
-    narrate(&format!("  That includes {cancelled}{}.", describe_related(&workflow)));
+    narrate(&format!("  That includes {cancelled}{}.", describe_related_jobs(&workflow)));
 }
 
 /// Names what a retry of an array has left failed.
 pub(in crate::cli) fn report_jobs_left_failed(array: JobId, session: &Session) {
     if let Some(workflow) = workflow_needing_retry(array, session) {
-        let (program, jobs) = (session.program(), describe_related(&workflow));
+        let (program, jobs) = (session.program(), describe_related_jobs(&workflow));
         narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));
         narrate(&format!("  To add that: {program} {}", retry_command(&workflow, &[])));
     }
@@ -72,7 +72,7 @@ fn workflow_needing_retry(array: JobId, session: &Session) -> Option<Workflow> {
     session.client().workflow(array).ok().filter(|workflow| !workflow.related.is_empty())
 }
 
-fn describe_related(workflow: &Workflow) -> String {
+fn describe_related_jobs(workflow: &Workflow) -> String {
     let jobs = workflow.related.len();
     let more = if jobs == RELATED_MAX { " (`dead list` may show more)" } else { "" };
     format!(

@@ -67,7 +67,8 @@ pub(in crate::cli) fn run(
         return Err(Failure::usage("a backup is binary: specify a file, or redirect stdout"));
     }
     let read_timeout = session.limit().unwrap_or(REQUEST_TIME);
-    let fetch = Fetch { file, is_stale: args.stale, access: credentials::access()?, read_timeout };
+    let fetch =
+        BackupDownload { file, is_stale: args.stale, access: credentials::access()?, read_timeout };
     let addrs = followers_first(session);
     // Use a low priority, because backups often run on the same host as a node.
     let fetched = in_background("backup", move || fetch.fetch_from_any(&addrs));
@@ -107,7 +108,7 @@ fn followers_first(session: &Session) -> Vec<String> {
     addrs
 }
 
-struct Fetch {
+struct BackupDownload {
     /// The output file, or `None` for stdout.
     file: Option<PathBuf>,
     is_stale: bool,
@@ -116,7 +117,7 @@ struct Fetch {
     read_timeout: Duration,
 }
 
-impl Fetch {
+impl BackupDownload {
     fn fetch_from_any(&self, addrs: &[String]) -> Result<Verified, Failure> {
         let began = clock::monotonic();
         loop {

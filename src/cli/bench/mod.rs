@@ -117,13 +117,13 @@ struct Round {
     used: Used,
 }
 
-struct Plan<'a> {
+struct BenchPlan<'a> {
     args: &'a RoundArgs,
     batch: usize,
     in_flight: usize,
 }
 
-impl Plan<'_> {
+impl BenchPlan<'_> {
     fn connections(&self) -> usize {
         let enough = self.in_flight.div_ceil(IN_FLIGHT_PER_CONNECTION).min(CONNECTIONS_MAX);
         self.args.connections.map_or(enough, usize::from).min(self.in_flight)
@@ -294,7 +294,7 @@ fn measure_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> O
     let dir = args.floor_dir.clone().unwrap_or_else(std::env::temp_dir);
     let group = start_baseline(nodes, &dir, run)?;
     let in_flight = usize::from(args.rounds.in_flight);
-    let plan = Plan { args: &args.rounds, batch: 1, in_flight };
+    let plan = BenchPlan { args: &args.rounds, batch: 1, in_flight };
     let mut rounds = Vec::new();
     let repeats = args.rounds.repeats;
     for number in 1..=repeats {
@@ -316,7 +316,7 @@ fn measure_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> O
     Ok(Exit::Ok)
 }
 
-fn headline(what: &str, plan: &Plan<'_>, nodes: usize) -> String {
+fn headline(what: &str, plan: &BenchPlan<'_>, nodes: usize) -> String {
     let RoundArgs { payload, repeats, secs, .. } = plan.args;
     let jobs =
         if plan.batch == 1 { String::new() } else { format!("{} jobs a request, ", plan.batch) };
@@ -328,7 +328,7 @@ fn headline(what: &str, plan: &Plan<'_>, nodes: usize) -> String {
     )
 }
 
-fn add_plan_fields(object: &mut Value, what: &str, plan: &Plan<'_>, nodes: usize) {
+fn add_plan_fields(object: &mut Value, what: &str, plan: &BenchPlan<'_>, nodes: usize) {
     let about = json!({
         "what": what, "nodes": nodes, "in_flight": plan.in_flight, "connections": plan.connections(),
         "payload_bytes": plan.args.payload, "jobs_a_request": plan.batch,
@@ -391,7 +391,7 @@ fn measure_cluster(
     };
     let mut points = [Vec::new(), Vec::new()];
     for in_flight in loads {
-        let plan = Plan { args: &args.rounds, batch, in_flight };
+        let plan = BenchPlan { args: &args.rounds, batch, in_flight };
         let (ours, floors) =
             measure_against_baseline(what, &plan, &cluster, floor.as_ref(), session, run)?;
         show(what, &plan, &cluster, (&ours, floors.as_ref()), session.json(), out)?;
@@ -425,14 +425,14 @@ fn measure_cluster(
 /// Measures the cluster and the floor in alternating rounds.
 fn measure_against_baseline(
     what: &str,
-    plan: &Plan<'_>,
+    plan: &BenchPlan<'_>,
     cluster: &Cluster,
     floor: Option<&Group>,
     session: &Session,
     run: &Run,
 ) -> Result<(Medians, Option<Medians>), Failure> {
     let (mut ours, mut floors) = (Vec::new(), Vec::new());
-    let Plan { args, batch, in_flight } = *plan;
+    let BenchPlan { args, batch, in_flight } = *plan;
     let access = credentials::access()?;
     for number in 1..=args.repeats {
         narrate(&format!("{what}, {in_flight} in flight: round {number} of {}", args.repeats));
@@ -452,7 +452,7 @@ fn measure_against_baseline(
 
 fn show(
     what: &str,
-    plan: &Plan<'_>,
+    plan: &BenchPlan<'_>,
     cluster: &Cluster,
     (ours, floor): (&Medians, Option<&Medians>),
     json: bool,

@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::cli::support::exit::{Failure, narrate};
-use crate::cli::support::owned_files::{Readers, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, make_dir, write};
 use crate::cli::support::user_settings::save_credentials;
 use crate::clock;
 use crate::collections;
 use crate::format::values;
 use crate::net::auth::peer_user;
 use crate::net::tls::{
-    CA, CA_KEY, CERTIFICATE, Files, JOINED, KEY, PEERS, node_id_from_certificate,
+    CA, CA_KEY, CERTIFICATE, CertFiles, JOINED, KEY, PEERS, node_id_from_certificate,
 };
 use crate::transport::certificates::{Authority, Pair};
 use crate::transport::expiry::format_timestamp;
@@ -97,7 +97,7 @@ pub(in crate::cli) fn install_node(
     chain: &str,
     key: &str,
 ) -> Result<(), Failure> {
-    let files = Files { ca: ca.into(), certificate: chain.into(), key: key.into() };
+    let files = CertFiles { ca: ca.into(), certificate: chain.into(), key: key.into() };
     files.verify(dir, id).map_err(|why| {
         Failure::at_path(
             dir,
@@ -109,7 +109,11 @@ pub(in crate::cli) fn install_node(
     // certificate exists.
     write(
         dir,
-        &[(CA, ca, Readers::All), (KEY, key, Readers::Owner), (CERTIFICATE, chain, Readers::All)],
+        &[
+            (CA, ca, FileAccess::All),
+            (KEY, key, FileAccess::Owner),
+            (CERTIFICATE, chain, FileAccess::All),
+        ],
     )
 }
 

@@ -8,7 +8,7 @@ use clap::Args;
 use crate::cli::cert::ca_directory::read;
 use crate::cli::support::credentials::{KNOWN, OWN, setting};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
-use crate::cli::support::owned_files::{Readers, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, make_dir, write};
 use crate::cli::support::user_settings::settings_dir_if_same_cluster;
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::transport::tls::{CaBundle, Connector, split_certificates};
@@ -72,7 +72,7 @@ pub(super) fn replace_ca(dirs: &[PathBuf], bundle: &str) -> Result<(), Failure> 
 
 fn write_ca(dir: &Path, bundle: &str) -> Result<(), Failure> {
     make_dir(dir)?;
-    write(dir, &[(CA, bundle, Readers::All)])?;
+    write(dir, &[(CA, bundle, FileAccess::All)])?;
     narrate(&format!("raftq: updated {}", dir.join(CA).display()));
     Ok(())
 }
@@ -108,7 +108,7 @@ pub(in crate::cli) fn install_client(args: &InstallArgs) -> Outcome {
             ),
         )
     })?;
-    write(&dir, &[(OWN, &contents, Readers::Owner)])?;
+    write(&dir, &[(OWN, &contents, FileAccess::Owner)])?;
     narrate(&format!("raftq: updated {}", dir.join(OWN).display()));
     Ok(Exit::Ok)
 }

@@ -19,7 +19,7 @@ use crate::cli::cert::rotate::RotateStep;
 use crate::cli::node::join;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::owned_files::{Readers, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, make_dir, write};
 use crate::clock;
 use crate::format::ticket::{GOOD_MS, Invitation, Ticket, file_name};
 use crate::format::values::{self, Peers};
@@ -154,7 +154,7 @@ pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
         CertVerb::Client { name, dir } => {
             let pem = CaDirectory::open(dir)?.issue_client(name)?;
             let file = format!("{name}.pem");
-            write(Path::new("."), &[(&file, &pem, Readers::Owner)])?;
+            write(Path::new("."), &[(&file, &pem, FileAccess::Owner)])?;
             out.line(&file)?;
             out.flush().map(|()| Exit::Ok)
         }
@@ -181,11 +181,12 @@ fn init(args: &InitArgs) -> Outcome {
             return Err(Failure::at_path(dir, text));
         }
         let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
-        let files = [(CA_KEY, &*new.key, Readers::Owner), (CA, &new.certificate, Readers::All)];
+        let files =
+            [(CA_KEY, &*new.key, FileAccess::Owner), (CA, &new.certificate, FileAccess::All)];
         write(dir, &files)?;
     }
     let ca = CaDirectory::open(dir)?;
-    write(dir, &[(PEERS, &peer_list(peers), Readers::All)])?;
+    write(dir, &[(PEERS, &peer_list(peers), FileAccess::All)])?;
     for (id, addr) in peers.iter().filter(|(id, _)| *all || *id == own) {
         let folder = if *all { dir.join(format!("node-{id}")) } else { dir.clone() };
         ca.issue_node(*id, addr, &folder)?;
@@ -253,7 +254,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let invitations = dir.join(INVITATIONS);
     make_dir(&invitations)?;
     remove_expired(&invitations);
-    write(&invitations, &[(&file_name(&secret), &text, Readers::Owner)])?;
+    write(&invitations, &[(&file_name(&secret), &text, FileAccess::Owner)])?;
     let authority = fingerprint(ca.signer_certificate());
     let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
     let text = ticket.to_text().map_err(|why| Failure::at_path(dir, why))?;
@@ -290,7 +291,7 @@ fn record_invited_node(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failu
     if let Some(at) = &args.at {
         joined.retain(|(id, _)| id.0 != args.node);
         joined.push((NodeId(args.node), at.clone()));
-        write(&args.tls, &[(JOINED, &peer_list(&joined), Readers::All)])?;
+        write(&args.tls, &[(JOINED, &peer_list(&joined), FileAccess::All)])?;
     }
     Ok(joined)
 }

@@ -19,7 +19,7 @@ use crate::cli::cert::ca_directory::{CaDirectory, all_nodes, certificates_in, lo
 use crate::cli::cert::install::replace_ca;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
-use crate::cli::support::owned_files::{Readers, write};
+use crate::cli::support::owned_files::{FileAccess, write};
 use crate::client::http::one_request;
 use crate::clock;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
@@ -95,8 +95,8 @@ fn start(dir: &Path) -> Result<(), Failure> {
     let folders = certificate_dirs(dir)?;
     if !dir.join(NEXT_CA).exists() {
         let new = new_authority(clock::wall()).map_err(|why| Failure::at_path(dir, why))?;
-        let key = (NEXT_CA_KEY, &*new.key, Readers::Owner);
-        write(dir, &[key, (NEXT_CA, &new.certificate, Readers::All)])?;
+        let key = (NEXT_CA_KEY, &*new.key, FileAccess::Owner);
+        write(dir, &[key, (NEXT_CA, &new.certificate, FileAccess::All)])?;
     }
     let next = certificates_in(&dir.join(NEXT_CA))?.swap_remove(0);
     if !bundle.contains(&next) {
@@ -139,7 +139,10 @@ fn switch(args: &CheckedStep) -> Result<(), Failure> {
         )
     })?;
 
-    write(dir, &[(CA_KEY, &pair.key, Readers::Owner), (CA, &pair.certificate, Readers::All)])?;
+    write(
+        dir,
+        &[(CA_KEY, &pair.key, FileAccess::Owner), (CA, &pair.certificate, FileAccess::All)],
+    )?;
     for name in [NEXT_CA, NEXT_CA_KEY] {
         fs::remove_file(dir.join(name))
             .map_err(|error| Failure::at_path(&dir.join(name), error))?;

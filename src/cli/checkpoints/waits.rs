@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::cli::checkpoints::OwnAttempt;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::read_options::unexpected_reply;
@@ -163,7 +163,7 @@ pub(in crate::cli) fn kill_script() {
 }
 
 pub(in crate::cli) fn send(args: &SendArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::resolve_one(&args.id, Purpose::Change, session)?;
+    let id = job_ids::resolve_one(&args.id, LookupPurpose::Change, session)?;
     let value = Bytes::copy_from_slice(args.value.as_deref().unwrap_or_default().as_bytes());
     let request = Request::SendSignal { id, name: args.name.clone(), value, json: false };
     let result = session.retry_across_outage(request, |request| session.call(request));

@@ -16,7 +16,7 @@ use crate::cli::cron::matching::{CronLine, Similarity};
 use crate::cli::cron::options_comment;
 use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::sanitize_name;
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
@@ -68,7 +68,7 @@ pub(crate) struct ImportOptions {
     pub(crate) args: FileArgs,
 
     #[command(flatten)]
-    pub(crate) added: Added<ImportFlags>,
+    pub(crate) added: ExtraArgs<ImportFlags>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -81,7 +81,7 @@ pub(crate) struct ImportFlags {
 
 /// The released options of `cron import` and `cron apply`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = HELP, args = Added::<ImportFlags>::args())]
+#[command(after_help = HELP, args = ExtraArgs::<ImportFlags>::args())]
 pub struct FileArgs {
     /// The crontab file, or - for stdin.
     #[arg(value_name = "FILE|-")]
@@ -144,7 +144,8 @@ pub(crate) struct ApplyOptions {
 /// Runs `cron import`, which never changes or removes a cron.
 pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, on_failure) = (&options.args, options.added.on_failure.as_deref());
-    let plan = Plan::new(&read(&args.file)?, args, on_failure, Scope::Nothing, session)?;
+    let plan =
+        ImportPlan::new(&read(&args.file)?, args, on_failure, ImportScope::Nothing, session)?;
     plan.execute(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
         narrate("raftq: nothing to import: the file has no schedules");
@@ -158,7 +159,7 @@ pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) 
             format_names(&gone)
         ));
     }
-    match plan.rejected_steps().count() {
+    match plan.rejected_changes().count() {
         0 => Ok(Exit::Ok),
         count => {
             Err(Failure::usage(format!("{count} of {} lines were rejected", plan.steps.len()))
@@ -170,9 +171,9 @@ pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) 
 pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
     let (file, on_failure) = (&args.read.args, args.read.added.on_failure.as_deref());
     let text = read(&file.file)?;
-    let scope = if args.all { Scope::All } else { Scope::Own };
-    let mut plan = Plan::new(&text, file, on_failure, scope, session)?;
-    fail_on_rejections(plan.rejected_steps(), session, out)?;
+    let scope = if args.all { ImportScope::All } else { ImportScope::Own };
+    let mut plan = ImportPlan::new(&text, file, on_failure, scope, session)?;
+    fail_on_rejections(plan.rejected_changes(), session, out)?;
     let (gone, others) = (plan.unmatched_crons(true), plan.unmatched_crons(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
     let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
@@ -193,7 +194,7 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
     }
     fail_on_rejections(plan.ambiguous_matches.iter(), session, out)?;
     // Do the removals last, so that a run that fails halfway has removed nothing.
-    let removals = gone.into_iter().map(|name| Step {
+    let removals = gone.into_iter().map(|name| PlannedChange {
         line: None,
         notes: plan.crons.get(&name).map(describe_cron_for_undo).into_iter().collect(),
         action: Action::Remove(name),
@@ -212,7 +213,7 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
 
 /// Reports rejected lines, and fails if there are any.
 fn fail_on_rejections<'a>(
-    refused: impl Iterator<Item = &'a Step>,
+    refused: impl Iterator<Item = &'a PlannedChange>,
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
@@ -227,16 +228,16 @@ fn fail_on_rejections<'a>(
 
 /// Which crons a file may change.
 #[derive(Clone, Copy, PartialEq)]
-enum Scope {
+enum ImportScope {
     Nothing,
     Own,
     All,
 }
 
 /// All planned changes. The plan is complete before the first change is made.
-struct Plan<'a> {
+struct ImportPlan<'a> {
     args: &'a FileArgs,
-    scope: Scope,
+    scope: ImportScope,
     source: CronName,
     local_zone: Option<String>,
     /// All crons of the cluster. Job bodies are fetched only for crons that may match a line.
@@ -245,10 +246,10 @@ struct Plan<'a> {
     matched: BTreeSet<CronName>,
     /// Crons that were matched to a line only by their program.
     rewritten: Vec<CronName>,
-    steps: Vec<Step>,
+    steps: Vec<PlannedChange>,
     /// Errors for uncertain matches. A match is listed only if a mistake would affect a cron's
     /// pause state or settings.
-    ambiguous_matches: Vec<Step>,
+    ambiguous_matches: Vec<PlannedChange>,
 }
 
 /// A valid line that is not a comment.
@@ -303,7 +304,7 @@ fn parse(
     lines.collect()
 }
 
-struct Step {
+struct PlannedChange {
     line: Option<usize>,
     action: Action,
     notes: Vec<String>,
@@ -318,12 +319,12 @@ enum Action {
     Reject(String),
 }
 
-impl<'a> Plan<'a> {
+impl<'a> ImportPlan<'a> {
     fn new(
         text: &str,
         args: &'a FileArgs,
         on_failure: Option<&str>,
-        scope: Scope,
+        scope: ImportScope,
         session: &Session,
     ) -> Result<Self, Failure> {
         let mut lines = parse(text, args, on_failure);
@@ -360,7 +361,7 @@ impl<'a> Plan<'a> {
                     plan.choose_action(&line, &mut notes)
                 }
             });
-            plan.steps.push(Step {
+            plan.steps.push(PlannedChange {
                 line: Some(number),
                 action: action.unwrap_or_else(Action::Reject),
                 notes,
@@ -370,7 +371,7 @@ impl<'a> Plan<'a> {
     }
 
     fn owns(&self, cron: &CronView) -> bool {
-        self.scope == Scope::All || cron.source.as_ref() == Some(&self.source)
+        self.scope == ImportScope::All || cron.source.as_ref() == Some(&self.source)
     }
 
     /// Assigns each line its cron's name, closest matches first.
@@ -393,16 +394,16 @@ impl<'a> Plan<'a> {
                 others.iter().position(is_twin).map(|place| others.remove(place).name.clone());
         }
         let rescheduled = matching::match_lines(lines, &own, Similarity::Command);
-        if self.scope != Scope::Nothing {
-            matching::flag_ambiguous_matches(lines, &own, &rescheduled);
+        if self.scope != ImportScope::Nothing {
+            matching::mark_ambiguous_matches(lines, &own, &rescheduled);
             matching::match_lines(lines, &own, Similarity::Edit);
             self.rewritten = matching::match_lines(lines, &own, Similarity::Program);
-            matching::flag_ambiguous_new_lines(lines, &own);
+            matching::mark_ambiguous_new_lines(lines, &own);
         }
         matching::assign_default_names(lines, self.crons.keys());
     }
 
-    fn ambiguous_match_error(&self, number: usize, line: &CronLine) -> Option<Step> {
+    fn ambiguous_match_error(&self, number: usize, line: &CronLine) -> Option<PlannedChange> {
         let known = self.crons.get(line.possible_match.as_ref()?)?;
         let name = &known.name;
         let why = format!(
@@ -410,7 +411,7 @@ impl<'a> Plan<'a> {
              option. If it is, put `# name: {name}` above it. Otherwise, use `# name:` with \
              another name"
         );
-        Some(Step {
+        Some(PlannedChange {
             line: Some(number),
             action: Action::Reject(why),
             notes: vec![describe_cron_for_undo(known)],
@@ -459,7 +460,7 @@ impl<'a> Plan<'a> {
         let origin = known.source.as_ref().map_or("cron add", CronName::as_str);
         let is_from_here = known.source.as_ref() == Some(&self.source);
         notes.extend(known.paused_ms.map(|_| "it stays paused".into()));
-        match (changes.is_empty(), self.scope == Scope::Nothing) {
+        match (changes.is_empty(), self.scope == ImportScope::Nothing) {
             (true, only_adds) if only_adds || is_from_here => return Ok(Action::Keep(cron)),
             (true, _) => {}
             (false, _) if !self.owns(known) => {
@@ -485,7 +486,7 @@ impl<'a> Plan<'a> {
         Ok(Action::Replace(cron))
     }
 
-    fn rejected_steps(&self) -> impl Iterator<Item = &Step> {
+    fn rejected_changes(&self) -> impl Iterator<Item = &PlannedChange> {
         self.steps.iter().filter(|step| matches!(step.action, Action::Reject(_)))
     }
 
@@ -563,7 +564,7 @@ struct StepShape<'a> {
     notes: &'a [String],
 }
 
-impl Step {
+impl PlannedChange {
     fn print(
         &self,
         next: Option<Millis>,

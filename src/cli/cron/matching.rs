@@ -123,7 +123,7 @@ fn shell_command(cron: &CronView) -> Option<ShellCommand<'_>> {
 /// Marks a match by command as doubtful if a second line also fits the cron. A line fits if it has
 /// the cron's schedule and an edited form of the cron's command. The user may have edited both
 /// lines instead of changing a schedule.
-pub(super) fn flag_ambiguous_matches(
+pub(super) fn mark_ambiguous_matches(
     lines: &mut [&mut CronLine],
     crons: &[&CronView],
     rescheduled: &[CronName],
@@ -149,7 +149,7 @@ pub(super) fn flag_ambiguous_matches(
 /// Marks a new line as doubtful if it runs the same program as an unmatched cron. The user may have
 /// added a wrapper or a step to that cron. Only crons that are paused or have settings are
 /// considered.
-pub(super) fn flag_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
+pub(super) fn mark_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
     let free = unmatched_crons(lines, crons);
     for line in lines.iter_mut().filter(|line| line.entry.name.is_none()) {
         let (command, new) = (line.command(), line.merged_settings(None));

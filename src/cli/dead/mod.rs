@@ -14,7 +14,7 @@ use crate::cli::jobs::{ASKED_AT_ONCE_MAX, print_status_changes, report_failure_p
 use crate::cli::show;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::owner_filter::{self, OwnerFilter};
@@ -22,7 +22,7 @@ use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::update;
-use crate::client::bulk_changes::{Elements, Outline};
+use crate::client::bulk_changes::{ArrayElements, DependencyInfo};
 use crate::format::display::{format_job_count, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
@@ -207,7 +207,7 @@ impl Operation<'_> {
     fn send(
         self,
         ids: &[JobId],
-        elements: &Elements,
+        elements: &ArrayElements,
         session: &Session,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
@@ -224,16 +224,16 @@ impl Operation<'_> {
     }
 
     /// Says what the operation on an array has done to its elements and dependents.
-    fn report_elements(self, array: &JobView, elements: &Elements, session: &Session) {
+    fn report_elements(self, array: &JobView, elements: &ArrayElements, session: &Session) {
         let Some((members, _)) = element_counts(array) else { return };
         if self != Self::Purge {
             let count = format_job_count(elements.of_array(array.id).len() as u64);
             narrate(&format!("raftq: array {}: retried {count}", array.id));
             advice::report_jobs_left_failed(array.id, session);
         } else if members.failed > 0 {
-            advice::suggest_for_elements(array, Status::Failed, "dead purge", session);
+            advice::print_element_command_hint(array, Status::Failed, "dead purge", session);
         } else if members.cancelled > 0 {
-            advice::suggest_for_elements(
+            advice::print_element_command_hint(
                 array,
                 Status::Cancelled,
                 "dead purge --cancelled",
@@ -332,7 +332,7 @@ fn run_operation(
     if args.all {
         return apply_to_all(deed, args, session, out);
     }
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Change, session)?;
+    let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?;
     ids.chunks(deed.chunk_len()).try_fold(Exit::Ok, |exit, part| {
         Ok(worse(exit, apply_to_ids(deed, part, args.cancelled, session, out)?))
     })
@@ -445,7 +445,7 @@ fn apply_to_ids(
                 if deed.waits_for_prerequisites() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
                 }
-                outlines.push(Outline::from_job(job));
+                outlines.push(DependencyInfo::from_job(job));
                 Ok(())
             }));
         }
@@ -521,7 +521,7 @@ fn apply_to_all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &m
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
         let ids = if is_purge { filter_still_dead(chunk, session) } else { listed() };
         let (results, ids) = ids
-            .and_then(|ids| Ok((deed.send(&ids, &Elements::default(), session)?, ids)))
+            .and_then(|ids| Ok((deed.send(&ids, &ArrayElements::default(), session)?, ids)))
             .map_err(|failure| {
                 let so_far = match done {
                     0 => failure.message,
@@ -621,7 +621,7 @@ fn exclude_unretryable_jobs(
 
 /// A failed job and its finish time. The time changes if the job fails again.
 struct FailedJob {
-    job: Outline,
+    job: DependencyInfo,
     finished_ms: Option<Millis>,
 }
 
@@ -638,8 +638,10 @@ fn list_all_dead(
         };
         let (jobs, more) = owner_filter::list(owner, filter, session)?;
         after = jobs.last().map(|job| job.id).filter(|_| more);
-        let failed =
-            |job: JobView| FailedJob { finished_ms: job.finished_ms, job: Outline::from_job(job) };
+        let failed = |job: JobView| FailedJob {
+            finished_ms: job.finished_ms,
+            job: DependencyInfo::from_job(job),
+        };
         dead.extend(jobs.into_iter().map(failed));
         if after.is_none() {
             return Ok(dead);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
-use crate::client::bulk_changes::Outline;
+use crate::client::bulk_changes::DependencyInfo;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::reason::format_count;
 use crate::wire::message::{Reply, Request};
@@ -17,7 +17,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Names the jobs that have lost inputs. Not every job reads its inputs, so this is no error. Call
 /// it before the retry, because a job that completes releases its inputs.
 pub(super) fn warn_about_purged_inputs<'a>(
-    jobs: impl Iterator<Item = &'a Outline> + Clone,
+    jobs: impl Iterator<Item = &'a DependencyInfo> + Clone,
     session: &Session,
 ) {
     let stored: BTreeSet<_> = jobs.clone().map(|job| job.id).collect();
@@ -27,11 +27,11 @@ pub(super) fn warn_about_purged_inputs<'a>(
         is_callback || job.options().after.as_slice().iter().any(|id| !stored.contains(id))
     });
     let deadline = Deadline::after(Some(CHECK_TIMEOUT));
-    let obstacle = doubtful.find_map(|&Outline { id, .. }| {
+    let obstacle = doubtful.find_map(|&DependencyInfo { id, .. }| {
         if deadline.has_passed() {
             return Some("that would take too long".into());
         }
-        let read = ReadInputs::for_purged_count(id);
+        let read = ReadInputs::purged_count_request(id);
         match session.read_if_supported(Request::ReadInputs(read), None) {
             Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
                 "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \

@@ -10,7 +10,7 @@ use clap::Args;
 use signal_hook::consts::{SIGKILL, SIGPIPE};
 
 use crate::cli::foreground::interrupt::Interrupt;
-use crate::cli::foreground::stream::{OutputStreamer, Streamed};
+use crate::cli::foreground::stream::{OutputStreamer, StreamOutcome};
 use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::{self, here};
 use crate::cli::support::deadline::Deadline;
@@ -87,12 +87,12 @@ pub(super) struct RunArgs {
 }
 
 /// Why `run` gives up on a job that may not have finished.
-struct Stop {
+struct AbortReason {
     failure: Failure,
     code: u8,
 }
 
-impl From<Failure> for Stop {
+impl From<Failure> for AbortReason {
     fn from(failure: Failure) -> Self {
         let code = if failure.is_unread { signal_exit_code(SIGPIPE) } else { EXIT_OWN_FAILURE };
         Self { failure, code }
@@ -128,7 +128,7 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     interrupt.exit_if_signalled();
     Ok(match streamed {
         Ok(streamed) => report_result(&streamed, session),
-        Err(Stop { failure, code }) => {
+        Err(AbortReason { failure, code }) => {
             if !failure.is_unread {
                 failure.report();
             }
@@ -201,7 +201,10 @@ fn is_finished(id: JobId, session: &Session) -> bool {
 }
 
 /// Says what the exit code and the output cannot, and returns the exit code.
-fn report_result(Streamed { job, stdout_problem, gap }: &Streamed, session: &Session) -> u8 {
+fn report_result(
+    StreamOutcome { job, stdout_problem, gap }: &StreamOutcome,
+    session: &Session,
+) -> u8 {
     let (code, is_explained) = job_exit_code(job);
     if !is_explained {
         let why = job.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::cli::foreground::{EXIT_TIMED_OUT, Stop};
+use crate::cli::foreground::{AbortReason, EXIT_TIMED_OUT};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{REQUEST_TIME, Session};
-use crate::cli::whole_output::{self, Chunk, CopyError, Next, Position};
+use crate::cli::whole_output::{self, AfterChunk, Chunk, CopyError, OutputCursor};
 use crate::format::shapes::signals::describe_wait;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::{JobView, PAST_MAX, Status};
@@ -34,14 +34,14 @@ pub(super) struct OutputStreamer<'a> {
     deadline: Deadline,
     out: &'a mut Out,
     /// The next byte to print, once the job has started.
-    position: Option<Position>,
+    position: Option<OutputCursor>,
     /// That attempt has ended, and a read has reached the end of its output.
     has_read_end: bool,
     /// The last attempt after which the job was checked for a wait.
     checked_for_wait: Option<Fence>,
     /// Whether this process has submitted the job. Otherwise it starts with the latest attempt.
     is_new: bool,
-    printed: Printed,
+    printed: PrintedOutput,
     /// A read has reached the end of what the attempt had written.
     has_caught_up: bool,
     /// An earlier attempt's stdout was printed.
@@ -56,13 +56,13 @@ pub(super) struct OutputStreamer<'a> {
 
 /// What was printed so far, by all attempts.
 #[derive(Default)]
-struct Printed {
+struct PrintedOutput {
     has_stdout: bool,
     /// An attempt that resumed has emptied the `--stdout` file.
     has_emptied_notice: bool,
 }
 
-impl Printed {
+impl PrintedOutput {
     fn write(&mut self, stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
         self.has_stdout |= stream == Stream::Stdout && !bytes.is_empty();
         self.has_emptied_notice |= stream == Stream::Stderr && has_stdout_emptied_notice(bytes);
@@ -71,7 +71,7 @@ impl Printed {
 }
 
 /// A finished job, and what is wrong with its printed output.
-pub(super) struct Streamed {
+pub(super) struct StreamOutcome {
     pub(super) job: JobView,
     /// How a restart has damaged stdout.
     pub(super) stdout_problem: Option<&'static str>,
@@ -95,7 +95,7 @@ impl<'a> OutputStreamer<'a> {
             has_read_end: false,
             checked_for_wait: None,
             is_new,
-            printed: Printed::default(),
+            printed: PrintedOutput::default(),
             has_caught_up: false,
             is_repeated: false,
             has_missed_output: false,
@@ -105,7 +105,7 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Prints the job's output until it has finished.
-    pub(super) fn run(mut self) -> Result<Streamed, Stop> {
+    pub(super) fn run(mut self) -> Result<StreamOutcome, AbortReason> {
         let notice = io::stderr().is_terminal().then_some(PENDING_NOTICE_AFTER);
         let (mut notice, mut pause) = (Deadline::after(notice), PAUSE_MIN);
         loop {
@@ -118,8 +118,8 @@ impl<'a> OutputStreamer<'a> {
             }
             if job.status.is_final() {
                 self.print_rest(&job)?;
-                let stdout_problem = self.stdout_damage_from_restart(&job);
-                return Ok(Streamed { job, stdout_problem, gap: self.gap });
+                let stdout_problem = self.stdout_error_after_restart(&job);
+                return Ok(StreamOutcome { job, stdout_problem, gap: self.gap });
             }
             if job.fence.is_none() && notice.has_passed() {
                 notice = Deadline::after(None);
@@ -144,7 +144,7 @@ impl<'a> OutputStreamer<'a> {
     }
 
     /// Waits up to `wait` for the job's end, and returns its state. Outlasts any outage.
-    fn poll(&self, wait: Duration) -> Result<JobView, Stop> {
+    fn poll(&self, wait: Duration) -> Result<JobView, AbortReason> {
         let mut was_reported = false;
         while !self.deadline.has_passed() {
             let limit = self.deadline.left_at_most(wait + REQUEST_TIME);
@@ -162,7 +162,7 @@ impl<'a> OutputStreamer<'a> {
             }
         }
         let failure = Failure::other(format!("timed out: job {} has not finished", self.id));
-        Err(Stop { failure, code: EXIT_TIMED_OUT })
+        Err(AbortReason { failure, code: EXIT_TIMED_OUT })
     }
 
     /// Returns the fence of the attempt that is being printed, or 0 before the first.
@@ -199,7 +199,7 @@ impl<'a> OutputStreamer<'a> {
     }
 
     fn begin_attempt(&mut self, fence: Fence) {
-        self.position = Some(Position::start(self.id, fence));
+        self.position = Some(OutputCursor::start(self.id, fence));
         self.gap = None;
         self.has_read_end = false;
     }
@@ -224,7 +224,7 @@ impl<'a> OutputStreamer<'a> {
 
     /// Returns how a restart has damaged stdout. Output that is gone matters only with a cursor or
     /// a step, because any other attempt prints it again.
-    fn stdout_damage_from_restart(&self, job: &JobView) -> Option<&'static str> {
+    fn stdout_error_after_restart(&self, job: &JobView) -> Option<&'static str> {
         if self.is_repeated {
             return Some("the stdout of more than one attempt was printed");
         }
@@ -260,10 +260,10 @@ impl<'a> OutputStreamer<'a> {
             let limit = self.deadline.left_at_most(REQUEST_TIME);
             let Ok(piece) = position.read_within(limit, self.session) else { break };
             self.has_caught_up |= piece.dropped == 0
-                && matches!(piece.next, Next::Later | Next::End)
+                && matches!(piece.next, AfterChunk::Later | AfterChunk::End)
                 && (piece.bytes.is_empty() || piece.layout.is_some());
             self.has_read_end |=
-                piece.next == Next::End && piece.dropped == 0 && piece.bytes.is_empty();
+                piece.next == AfterChunk::End && piece.dropped == 0 && piece.bytes.is_empty();
             let Chunk { dropped, bytes, layout: Some(layout), next } = &piece else { break };
             if bytes.is_empty() {
                 break;
@@ -274,7 +274,7 @@ impl<'a> OutputStreamer<'a> {
             }
             self.print(layout, bytes)?;
             has_printed = true;
-            if *next != Next::More {
+            if *next != AfterChunk::More {
                 break;
             }
         }

@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::cli::jobs::{self, ASKED_AT_ONCE_MAX, CancelArgs, print_status_changes};
 use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
 use crate::cli::support::session::{Session, convert_item_result};
@@ -33,7 +33,7 @@ pub(in crate::cli) fn cancel(options: &CancelOptions, session: &Session, out: &m
         return cancel_all(&owner, session, out);
     }
     let (named, mut ids) =
-        (job_ids::resolve_all(&options.args.ids, Purpose::Change, session)?, Vec::new());
+        (job_ids::resolve_all(&options.args.ids, LookupPurpose::Change, session)?, Vec::new());
     for part in named.chunks(ASKED_AT_ONCE_MAX) {
         for (id, job) in part.iter().zip(session.get_all(part)?) {
             // A job may be too large for a response that has several.

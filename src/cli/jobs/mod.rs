@@ -9,7 +9,7 @@ use crate::cli::show;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 pub use crate::cli::support::job_output::describe_end;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
@@ -162,7 +162,7 @@ pub struct CancelArgs {
 }
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
+    let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
     let record = args.reads.fetch_record(id, session.json(), session)?;
     if session.json() {
         out.json(&JobShape::from_record(&record))?;
@@ -238,8 +238,10 @@ pub fn pages(
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
     let meta = meta_filter(&args.meta).map_err(Failure::usage)?;
-    let batch =
-        args.batch.as_ref().map(|id| job_ids::resolve_one(id, Purpose::Read(args.reads), session));
+    let batch = args
+        .batch
+        .as_ref()
+        .map(|id| job_ids::resolve_one(id, LookupPurpose::Read(args.reads), session));
     let batch = batch.transpose()?;
     let owner = args.owner.resolve(session)?;
     let mut seen = Seen::default();
@@ -305,7 +307,7 @@ fn row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
 
 /// Runs `wait`, printing finished jobs in the order given.
 pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::resolve_all(&args.ids, Purpose::Read(ReadArgs::default()), session)?;
+    let ids = job_ids::resolve_all(&args.ids, LookupPurpose::Read(ReadArgs::default()), session)?;
     // Exit code 0 would hide a failed submit earlier in the pipeline.
     if ids.is_empty() {
         return Err(Failure::usage("there is no job to wait for"));
@@ -437,7 +439,7 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 }
 
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
-    cancel_ids(job_ids::resolve_all(&args.ids, Purpose::Change, session)?, session, out)
+    cancel_ids(job_ids::resolve_all(&args.ids, LookupPurpose::Change, session)?, session, out)
 }
 
 fn cancel_ids(ids: Vec<JobId>, session: &Session, out: &mut Out) -> Outcome {

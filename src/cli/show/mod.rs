@@ -13,11 +13,11 @@ use crate::cli::arrays;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::Position;
+use crate::cli::whole_output::OutputCursor;
 use crate::cli::workers::in_a_row;
 use crate::format::display::{command_line, moment, or_nothing, plain};
 use crate::format::job_references::Named;
@@ -72,7 +72,7 @@ pub struct ShowArgs {
 }
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
-    let id = job_ids::resolve_one(&args.id, Purpose::Read(args.reads), session)?;
+    let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
     show_record(&args.reads.fetch_record(id, true, session)?, args.reads.when(), session, out)
 }
 
@@ -131,10 +131,11 @@ fn emptied_output_file_notices(record: &JobRecord, session: &Session) -> Vec<(u3
             job.output.clone()
         } else {
             let limit = deadline.left_at_most(LOGS_TIMEOUT);
-            let piece = Position::start(job.id, fence).read_within(limit, session);
+            let piece = OutputCursor::start(job.id, fence).read_within(limit, session);
             piece.map(|piece| piece.bytes).unwrap_or_default()
         };
-        let notices = emptied_files::notices_in(&log).map(|it| it.trim_start_matches("raftq: "));
+        let notices = emptied_files::leading_truncation_notices(&log)
+            .map(|it| it.trim_start_matches("raftq: "));
         found.extend(notices.map(|notice| (attempt, notice.to_owned())));
     }
     found.reverse();

@@ -12,7 +12,7 @@ use crate::cli::submit::array_args::{ArrayArgs, input_error};
 use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
 use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::output_files::OutputFiles;
-use crate::cli::submit::placement::Placement;
+use crate::cli::submit::placement::TemplatedFlags;
 use crate::cli::submit::template::Template;
 use crate::cli::submit::word::has_placeholder;
 use crate::cli::submit::{self, SubmitArgs};
@@ -41,7 +41,7 @@ const CHUNK_JOBS_MAX: usize = 256;
 type Variables = BTreeMap<String, String>;
 
 /// Builds the elements of an array on demand.
-struct Plan {
+struct ArrayBuilder {
     id: JobId,
     queue: QueueName,
     /// The unfilled command or payload.
@@ -52,8 +52,12 @@ struct Plan {
     limit: Option<u32>,
 }
 
-impl Plan {
-    fn new(array: &ArrayArgs, args: &SubmitArgs, placement: &Placement) -> Result<Self, Failure> {
+impl ArrayBuilder {
+    fn new(
+        array: &ArrayArgs,
+        args: &SubmitArgs,
+        placement: &TemplatedFlags,
+    ) -> Result<Self, Failure> {
         if args.options.unique.as_ref().is_some_and(|key| has_placeholder(key.as_str())) {
             return Err(Failure::usage(
                 "--unique applies to the whole array: remove its placeholder, or use --csv",
@@ -200,7 +204,7 @@ impl Plan {
 pub(in crate::cli) fn run(
     array: &ArrayArgs,
     args: &SubmitArgs,
-    placement: &Placement,
+    placement: &TemplatedFlags,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
@@ -208,7 +212,7 @@ pub(in crate::cli) fn run(
     let options = submit::with_full_ids(&args.options, inputs, session)?;
     let args = &SubmitArgs { options, ..args.clone() };
     times::hold_now();
-    let plan = Plan::new(array, args, placement)?;
+    let plan = ArrayBuilder::new(array, args, placement)?;
     let (mut files, mut needs, mut bytes) = (OutputFiles::default(), BTreeSet::new(), 0);
     // A token may not be allowed to read the limits.
     let bytes_max = LazyCell::new(|| session.limits().map_or(u64::MAX, |it| it.resident_bytes_max));
@@ -261,7 +265,7 @@ pub(in crate::cli) fn run(
 
 /// Submits the array, and those of its elements that an earlier submit has not.
 fn send(
-    plan: &Plan,
+    plan: &ArrayBuilder,
     own: NewJob,
     exists: bool,
     args: &SubmitArgs,
@@ -358,7 +362,7 @@ fn find_job(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
 }
 
 /// Returns the elements for one request, which are at least one.
-fn next_chunk(plan: &Plan, from: u64) -> Result<Vec<NewJob>, Failure> {
+fn next_chunk(plan: &ArrayBuilder, from: u64) -> Result<Vec<NewJob>, Failure> {
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     for element in plan.elements(from).take(CHUNK_JOBS_MAX) {
         let element = element?;

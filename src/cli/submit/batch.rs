@@ -11,7 +11,7 @@ use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
 use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::past_start_times::PastStartTimes;
-use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
+use crate::cli::submit::placement::{NO_PLACEMENT, TemplatedFlags};
 use crate::cli::submit::template::reject_placeholders;
 use crate::cli::submit::unique_conflicts::Keys;
 use crate::cli::submit::{self, SubmitArgs};
@@ -56,7 +56,7 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
 pub(in crate::cli) fn run_with_placement(
     source: &Path,
     args: &SubmitArgs,
-    placement: &Placement,
+    placement: &TemplatedFlags,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
@@ -94,7 +94,7 @@ pub(in crate::cli) fn run_with_placement(
         .rewind()
         .map_err(|error| Failure::other(format!("cannot read the batch again: {error}")))?;
     let deadline = Deadline::after(session.limit());
-    let mut sender = Sender::new(session, args.wait, deadline);
+    let mut sender = BatchSender::new(session, args.wait, deadline);
     sender.count = Count::begin(total, args.progress);
     let mut items = Items::with_placement(&input.file, &defaults, placement);
     sender.send_all(&mut items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
@@ -113,7 +113,7 @@ fn run_atomic(
         return Ok(Exit::Ok);
     }
     let deadline = Deadline::after(session.limit());
-    let mut sender = Sender::new(session, args.wait, deadline);
+    let mut sender = BatchSender::new(session, args.wait, deadline);
     sender.send_atomic(items, out).inspect_err(|_| sender.report_unprinted_ids(0))?;
     sender.finish(args, out)
 }
@@ -125,7 +125,7 @@ struct AwaitedJob {
 }
 
 /// Groups jobs into requests, sends them and counts the results.
-struct Sender<'a> {
+struct BatchSender<'a> {
     session: &'a Session,
     wait_all: bool,
     chunk: Vec<Item>,
@@ -150,7 +150,7 @@ struct Sender<'a> {
     count: Option<Count>,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> BatchSender<'a> {
     fn new(session: &'a Session, wait_all: bool, deadline: Deadline) -> Self {
         Self {
             session,
@@ -438,7 +438,7 @@ pub(super) fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, 
         .map_err(|_binary| Failure::usage("a payload with placeholders must be UTF-8 text"))
 }
 
-fn input_format(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
+fn input_format(args: &SubmitArgs, placement: &TemplatedFlags) -> Result<Form, Failure> {
     if args.csv.is_some() {
         let JobOptions { unique, group, chdir, env, stdout, stderr, .. } = args.options.clone();
         let payload =

@@ -2,13 +2,13 @@
 
 use std::io::Read;
 
-use crate::cli::submit::csv_rows::Rows;
+use crate::cli::submit::csv_rows::CsvJobReader;
 use crate::cli::submit::json_objects;
-use crate::cli::submit::json_objects::Objects;
+use crate::cli::submit::json_objects::JsonJobReader;
 use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::submit::output_files::OutputFiles;
-use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
-use crate::cli::submit::shell_lines::Commands;
+use crate::cli::submit::placement::{NO_PLACEMENT, TemplatedFlags};
+use crate::cli::submit::shell_lines::ShellLineReader;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::session::Session;
 use crate::cli::support::text_stream::TextStream;
@@ -78,9 +78,9 @@ pub struct Items<'a, R> {
 /// The reader for each [`Form`]. A reader returns the next job or an error, and records its first
 /// line number.
 enum JobReader<'a> {
-    Json(Objects),
-    Shell(Commands),
-    Csv(Box<Rows<'a>>),
+    Json(JsonJobReader),
+    Shell(ShellLineReader),
+    Csv(Box<CsvJobReader<'a>>),
 }
 
 impl<'a, R: Read> Items<'a, R> {
@@ -91,12 +91,14 @@ impl<'a, R: Read> Items<'a, R> {
     pub(super) fn with_placement(
         source: R,
         defaults: &'a Defaults,
-        placement: &'a Placement,
+        placement: &'a TemplatedFlags,
     ) -> Self {
         let jobs = match &defaults.form {
-            Form::Json => JobReader::Json(Objects::default()),
-            Form::Shell => JobReader::Shell(Commands::default()),
-            Form::Csv(pattern) => JobReader::Csv(Box::new(Rows::new((&**pattern, placement)))),
+            Form::Json => JobReader::Json(JsonJobReader::default()),
+            Form::Shell => JobReader::Shell(ShellLineReader::default()),
+            Form::Csv(pattern) => {
+                JobReader::Csv(Box::new(CsvJobReader::new((&**pattern, placement))))
+            }
         };
         Self { text: TextStream::new(source), defaults, jobs, files: OutputFiles::default() }
     }

@@ -16,7 +16,7 @@ const SEPARATORS: [u8; 4] = *b"|,;\t";
 /// Maximum rows above the header (title, date, author). A table with more is rejected.
 const TITLE_ROWS_MAX: usize = 10;
 
-pub(in crate::cli) struct Rows<'a> {
+pub(in crate::cli) struct CsvJobReader<'a> {
     pattern: Pattern<'a>,
     header: Option<Header>,
 }
@@ -35,7 +35,7 @@ struct Header {
     read_ahead: VecDeque<(u64, Result<Vec<String>, String>)>,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> CsvJobReader<'a> {
     pub(in crate::cli) fn new(pattern: Pattern<'a>) -> Self {
         Self { pattern, header: None }
     }

@@ -10,13 +10,13 @@ use crate::format::new_job;
 /// The reader's state between objects. The reader only finds the boundaries of objects, and
 /// `serde_json` parses them.
 #[derive(Debug, Default)]
-pub(in crate::cli) struct Objects {
+pub(in crate::cli) struct JsonJobReader {
     /// The number of objects started in the current array, or `None` outside an array.
     in_array: Option<u64>,
     bytes: Vec<u8>,
 }
 
-impl Objects {
+impl JsonJobReader {
     pub(in crate::cli) fn next(
         &mut self,
         text: &mut TextStream<impl Read>,

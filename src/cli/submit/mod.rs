@@ -36,7 +36,7 @@ use crate::cli::submit::local_options::resolve_local_references;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::job_ids::LookupPurpose;
 use crate::cli::support::output::{Out, stdout_may_be_closed};
 use crate::cli::support::session::Session;
 use crate::cli::whole_output;
@@ -235,7 +235,7 @@ pub(super) fn with_full_ids(
         if after.contains(&Named::Stdin) && is_stdin_taken {
             return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
         }
-        let ids = job_ids::resolve_all(after, Purpose::Change, session)?;
+        let ids = job_ids::resolve_all(after, LookupPurpose::Change, session)?;
         if ids.is_empty() {
             return Err(Failure::usage(
                 "the --after list is empty: omit the option to start the job immediately",
@@ -244,7 +244,7 @@ pub(super) fn with_full_ids(
         *after = ids.into_iter().map(Named::from).collect();
     }
     if let Some(batch) = &mut options.in_batch {
-        *batch = job_ids::resolve_one(batch, Purpose::Change, session)?.into();
+        *batch = job_ids::resolve_one(batch, LookupPurpose::Change, session)?.into();
     }
     Ok(options)
 }

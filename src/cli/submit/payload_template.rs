@@ -3,7 +3,7 @@
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::cli::submit::word::Word;
+use crate::cli::submit::word::ArgTemplate;
 
 /// A template that starts with one of these is meant to be JSON.
 const JSON_STARTS: [&str; 3] = ["{\"", "[\"", "[{\""];
@@ -12,16 +12,16 @@ pub(super) enum PayloadTemplate {
     /// A JSON object of all cells, with these column names as keys. Further cells must be empty.
     Row(Vec<String>),
     /// A JSON object or array. Cells are escaped inside strings, and must be literals elsewhere.
-    Json(Word),
+    Json(ArgTemplate),
     /// Cells are inserted unchanged.
-    Text(Word),
+    Text(ArgTemplate),
 }
 
 impl PayloadTemplate {
     /// Parses a template. Without one, the payload is the whole row.
     pub(super) fn new(template: Option<&str>, names: &[String]) -> Result<Self, String> {
         let Some(template) = template else { return Self::for_whole_row(names) };
-        let word = Word::new(template, names)?;
+        let word = ArgTemplate::new(template, names)?;
         let sample = word.fill_with(&vec!["0"; names.len()], |text, _, cell| {
             text.push_str(cell);
             Ok(())
@@ -53,7 +53,7 @@ impl PayloadTemplate {
         Ok(Self::Row(names.to_vec()))
     }
 
-    pub(super) fn word(&self) -> Option<&Word> {
+    pub(super) fn word(&self) -> Option<&ArgTemplate> {
         match self {
             Self::Row(_) => None,
             Self::Json(word) | Self::Text(word) => Some(word),

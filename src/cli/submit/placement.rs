@@ -1,7 +1,7 @@
 //! The text of `--queue`, `--tag`, `--slots` and `--need`, which say where a job runs.
 //!
 //! These flags have types that cannot hold a CSV placeholder. So their parsers accept one, and
-//! [`Placement`] takes the text from the command line.
+//! [`TemplatedFlags`] takes the text from the command line.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use crate::cli::submit::SubmitArgs;
 use crate::cli::submit::array_args::ArrayArgs;
 use crate::cli::submit::here;
-use crate::cli::submit::word::Word;
+use crate::cli::submit::word::ArgTemplate;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::resources::{NeedList, millicpu_warning};
@@ -22,7 +22,7 @@ use crate::types::{QueueName, Tag};
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct SubmitOptions {
     pub(in crate::cli) args: SubmitArgs,
-    pub(in crate::cli) placement: Placement,
+    pub(in crate::cli) placement: TemplatedFlags,
     pub(in crate::cli) here: bool,
     pub(in crate::cli) array: ArrayArgs,
 }
@@ -30,12 +30,12 @@ pub(in crate::cli) struct SubmitOptions {
 impl Args for SubmitOptions {
     fn augment_args(command: Command) -> Command {
         let command = ArrayArgs::augment_args(command);
-        Placement::allow_placeholders(SubmitArgs::augment_args(command.arg(here::flag())))
+        TemplatedFlags::allow_placeholders(SubmitArgs::augment_args(command.arg(here::flag())))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         let command = ArrayArgs::augment_args_for_update(command);
-        Placement::allow_placeholders(SubmitArgs::augment_args_for_update(
+        TemplatedFlags::allow_placeholders(SubmitArgs::augment_args_for_update(
             command.arg(here::flag()),
         ))
     }
@@ -44,7 +44,7 @@ impl Args for SubmitOptions {
 impl FromArgMatches for SubmitOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = SubmitArgs::from_arg_matches(matches)?;
-        let placement = Placement::take_templates(matches, &mut args);
+        let placement = TemplatedFlags::take_templates(matches, &mut args);
         let array = ArrayArgs::from_arg_matches(matches)?;
         Ok(Self { args, placement, here: matches.get_flag(here::FLAG), array })
     }
@@ -56,15 +56,15 @@ impl FromArgMatches for SubmitOptions {
 
 /// All values of each flag that has a placeholder in any value.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Placement<T = String> {
+pub(crate) struct TemplatedFlags<T = String> {
     queue: Vec<T>,
     tags: Vec<T>,
     slots: Vec<T>,
     needs: Vec<T>,
 }
 
-pub(super) static NO_PLACEMENT: Placement =
-    Placement { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
+pub(super) static NO_PLACEMENT: TemplatedFlags =
+    TemplatedFlags { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
 
 /// Warns about `--need cpu=500m` in any subcommand. The parsed value no longer has its unit.
 pub(in crate::cli) fn warn_about_millicpu_units(matches: &ArgMatches) {
@@ -96,7 +96,7 @@ where
     }
 }
 
-impl Placement {
+impl TemplatedFlags {
     /// Lets the flags of `submit` accept placeholders.
     fn allow_placeholders(submit: Command) -> Command {
         submit.mut_args(|arg| match arg.get_id().as_str() {
@@ -138,11 +138,11 @@ impl Placement {
         !self.queue.is_empty()
     }
 
-    pub(super) fn parse(&self, names: &[String]) -> Result<Placement<Word>, String> {
-        let words = |texts: &[String]| -> Result<Vec<Word>, String> {
-            texts.iter().map(|text| Word::new(text, names)).collect()
+    pub(super) fn parse(&self, names: &[String]) -> Result<TemplatedFlags<ArgTemplate>, String> {
+        let words = |texts: &[String]| -> Result<Vec<ArgTemplate>, String> {
+            texts.iter().map(|text| ArgTemplate::new(text, names)).collect()
         };
-        Ok(Placement {
+        Ok(TemplatedFlags {
             queue: words(&self.queue)?,
             tags: words(&self.tags)?,
             slots: words(&self.slots)?,
@@ -151,7 +151,7 @@ impl Placement {
     }
 }
 
-impl<T> Placement<T> {
+impl<T> TemplatedFlags<T> {
     /// Returns each value with the name of its flag.
     pub(super) fn values(&self) -> impl Iterator<Item = (&'static str, &T)> {
         let Self { queue, tags, slots, needs } = self;
@@ -160,7 +160,7 @@ impl<T> Placement<T> {
     }
 }
 
-impl Placement<Word> {
+impl TemplatedFlags<ArgTemplate> {
     /// Returns options that have only these flags.
     pub(super) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
         // Data analysis tools write 2 as 2.0.
@@ -180,7 +180,7 @@ impl Placement<Word> {
 /// Fills and parses the values of a flag. Omits a value whose `{name?}` is empty.
 fn fill_each<T, E: Display>(
     flag: &str,
-    words: &[Word],
+    words: &[ArgTemplate],
     cells: &[&str],
     parse: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, String> {

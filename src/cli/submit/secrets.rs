@@ -249,7 +249,7 @@ fn is_listed(word: &str, list: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
-fn ends_in_label_word(name: &str) -> bool {
+fn has_non_secret_suffix(name: &str) -> bool {
     is_listed(name.rsplit('_').next().unwrap_or_default(), LABEL_WORDS)
 }
 
@@ -304,7 +304,7 @@ fn is_harmless_header(rest: &str, name: &str) -> bool {
     let second = others.split(' ').next().unwrap_or_default();
     let are_words = is_short_lowercase_word(first, "") && is_short_lowercase_word(second, "-,.");
     is_listed(first, VERBS)
-        || ends_in_label_word(name) && are_words && !is_listed(first, AUTH_SCHEMES)
+        || has_non_secret_suffix(name) && are_words && !is_listed(first, AUTH_SCHEMES)
 }
 
 fn is_secret_word(word: &str, value: &str) -> bool {
@@ -412,7 +412,7 @@ fn suggests_connection_string(
         || host.starts_with("DB")
         || matches_digit_groups(&host, '.', &[3; 4])
         || ["admin", "app", "root"].contains(&user)
-        || if ends_in_label_word(name) {
+        || if has_non_secret_suffix(name) {
             is_subdomain && !is_plain
         } else {
             is_subdomain || !is_plain

@@ -14,12 +14,12 @@ const CONTINUATION_WORDS: [&str; 9] =
     ["do", "done", "then", "else", "elif", "fi", "esac", "}", ")"];
 
 #[derive(Debug, Default)]
-pub(in crate::cli) struct Commands {
+pub(in crate::cli) struct ShellLineReader {
     /// Whether the first line is a `#!` line for bash.
     is_bash: bool,
 }
 
-impl Commands {
+impl ShellLineReader {
     pub(in crate::cli) fn next(
         &mut self,
         text: &mut TextStream<impl Read>,

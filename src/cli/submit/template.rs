@@ -2,8 +2,8 @@
 
 use crate::cli::submit::array_args::LINE;
 use crate::cli::submit::payload_template::PayloadTemplate;
-use crate::cli::submit::placement::Placement;
-use crate::cli::submit::word::{Word, format_columns, has_placeholder};
+use crate::cli::submit::placement::TemplatedFlags;
+use crate::cli::submit::word::{ArgTemplate, format_columns, has_placeholder};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
@@ -11,21 +11,21 @@ use crate::format::variable::Variable;
 use crate::jobs::dependencies::array::INDEX;
 
 /// The arguments of `submit --csv` that may contain placeholders.
-pub(in crate::cli) type Pattern<'a> = (&'a JobOptions, &'a Placement);
+pub(in crate::cli) type Pattern<'a> = (&'a JobOptions, &'a TemplatedFlags);
 
 /// The parts of a job that may contain placeholders.
 pub(in crate::cli) struct Template {
-    command: Vec<Word>,
+    command: Vec<ArgTemplate>,
     /// Set instead of `command`.
     payload: Option<PayloadTemplate>,
-    meta: Vec<(String, Word)>,
-    unique: Option<Word>,
-    group: Option<Word>,
-    chdir: Option<Word>,
-    stdout: Option<Word>,
-    stderr: Option<Word>,
-    env: Vec<(String, Word)>,
-    placement: Placement<Word>,
+    meta: Vec<(String, ArgTemplate)>,
+    unique: Option<ArgTemplate>,
+    group: Option<ArgTemplate>,
+    chdir: Option<ArgTemplate>,
+    stdout: Option<ArgTemplate>,
+    stderr: Option<ArgTemplate>,
+    env: Vec<(String, ArgTemplate)>,
+    placement: TemplatedFlags<ArgTemplate>,
 }
 
 impl Template {
@@ -53,7 +53,7 @@ impl Template {
                 format_columns(names)
             ));
         }
-        template.reject_cells_run_as_code(pattern.0, names, |_| false)?;
+        template.reject_placeholders_in_code(pattern.0, names, |_| false)?;
         Ok(template)
     }
 
@@ -62,7 +62,7 @@ impl Template {
         let names = [Some(INDEX), has_lines.then_some(LINE)].into_iter().flatten();
         let names: Vec<String> = names.map(String::from).collect();
         let template = Self::parse(pattern, &names)?;
-        template.reject_cells_run_as_code(pattern.0, &names, |name| name == INDEX)?;
+        template.reject_placeholders_in_code(pattern.0, &names, |name| name == INDEX)?;
         let payload = template.payload.as_ref().and_then(PayloadTemplate::word);
         if has_lines && template.words().chain(payload).all(|word| word.column().is_none()) {
             return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
@@ -80,9 +80,10 @@ impl Template {
 
     fn parse((pattern, placement): Pattern<'_>, names: &[String]) -> Result<Self, String> {
         let placement = placement.parse(names)?;
-        let word = |text: &str| Word::new(text, names);
+        let word = |text: &str| ArgTemplate::new(text, names);
         let words = pattern.command.as_deref().unwrap_or_default();
-        let command: Vec<Word> = words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
+        let command: Vec<ArgTemplate> =
+            words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
         let unique = pattern.unique.as_ref().map(|key| word(key.as_str())).transpose()?;
         let group = pattern.group.as_ref().map(|name| word(name.as_str())).transpose()?;
         let chdir = pattern.chdir.as_deref().map(word).transpose()?;
@@ -93,20 +94,21 @@ impl Template {
             }
         }
         let meta = pattern.meta.iter().flatten().map(|it| Ok((it.name.clone(), word(&it.value)?)));
-        let meta: Vec<(String, Word)> = meta.collect::<Result<_, String>>()?;
+        let meta: Vec<(String, ArgTemplate)> = meta.collect::<Result<_, String>>()?;
         let payload = pattern
             .command
             .is_none()
             .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
             .transpose()?;
-        let path =
-            |text: &Option<String>| text.as_ref().map(|it| Word::parse_path(it, names)).transpose();
+        let path = |text: &Option<String>| {
+            text.as_ref().map(|it| ArgTemplate::parse_path(it, names)).transpose()
+        };
         let (stdout, stderr) = (path(&pattern.stdout)?, path(&pattern.stderr)?);
         Ok(Self { command, payload, meta, unique, group, chdir, stdout, stderr, env, placement })
     }
 
     /// Iterates over all words but the payload.
-    fn words(&self) -> impl Iterator<Item = &Word> {
+    fn words(&self) -> impl Iterator<Item = &ArgTemplate> {
         let single = [&self.unique, &self.group, &self.chdir, &self.stdout, &self.stderr];
         (self.command.iter())
             .chain(single.into_iter().flatten())
@@ -115,7 +117,7 @@ impl Template {
     }
 
     /// Rejects a command that would run a cell as code, unless the cell is known to be a number.
-    fn reject_cells_run_as_code(
+    fn reject_placeholders_in_code(
         &self,
         pattern: &JobOptions,
         names: &[String],
@@ -154,12 +156,12 @@ impl Template {
     }
 
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
-        let fill = |word: &Word| word.fill(cells);
+        let fill = |word: &ArgTemplate| word.fill(cells);
         let key = |word| fill(word)?.parse().map_err(|why| format!("unique: {why}"));
         // An empty `{name?}` gives a job without a group.
         let group = self.group.as_ref().map(fill).transpose()?.filter(|it| !it.trim().is_empty());
         let group = group.map(|name| name.parse().map_err(|why| format!("group: {why}")));
-        let variable = |(name, word): &(String, Word)| {
+        let variable = |(name, word): &(String, ArgTemplate)| {
             fill(word).map(|value| Variable { name: name.clone(), value: Some(value) })
         };
         Ok(JobOptions {

@@ -7,21 +7,21 @@ use crate::jobs::dependencies::array::INDEX;
 /// Maximum columns listed in an error.
 const NAMED_MAX: usize = 20;
 
-pub(super) struct Word(Vec<Piece>);
+pub(super) struct ArgTemplate(Vec<TemplatePart>);
 
-enum Piece {
+enum TemplatePart {
     Text(String),
     Cell { at: usize, name: String, may_be_empty: bool },
 }
 
-impl Word {
+impl ArgTemplate {
     /// Parses the placeholders in a word. Only a name in braces is a placeholder, so `{}`,
     /// `${HOME}` and `{print $1}` are unchanged. `{{word}}` becomes `{word}`.
     pub(super) fn new(text: &str, names: &[String]) -> Result<Self, String> {
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((head, behind)) = rest.split_once('}') {
             rest = behind;
-            let as_it_is = Piece::Text(format!("{head}}}"));
+            let as_it_is = TemplatePart::Text(format!("{head}}}"));
             let Some((before, inner)) =
                 head.rsplit_once('{').filter(|(before, _)| !before.ends_with('$'))
             else {
@@ -37,11 +37,11 @@ impl Word {
                     return Err(format!("write {{{name}}} with single braces"));
                 }
                 Some(at) => pieces.extend([
-                    Piece::Text(before.into()),
-                    Piece::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
+                    TemplatePart::Text(before.into()),
+                    TemplatePart::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
                 ]),
                 None if !is_placeholder_name(name) => pieces.push(as_it_is),
-                None if is_doubled => pieces.push(Piece::Text(format!("{before}{inner}"))),
+                None if is_doubled => pieces.push(TemplatePart::Text(format!("{before}{inner}"))),
                 None if names.iter().all(|it| it == INDEX || it == LINE) => {
                     return Err(format!(
                         "unknown placeholder {{{name}}}: expected {{{}}}\n\
@@ -59,7 +59,7 @@ impl Word {
                 }
             }
         }
-        pieces.push(Piece::Text(rest.into()));
+        pieces.push(TemplatePart::Text(rest.into()));
         Ok(Self(pieces))
     }
 
@@ -71,23 +71,28 @@ impl Word {
             let inner = after.split_once('}').filter(|_| !after.starts_with('{'));
             let Some((inner, behind)) = inner else {
                 let is_doubled = after.starts_with('{');
-                pieces.push(Piece::Text([before, if is_doubled { "{{" } else { "{" }].concat()));
+                pieces.push(TemplatePart::Text(
+                    [before, if is_doubled { "{{" } else { "{" }].concat(),
+                ));
                 rest = after.strip_prefix('{').unwrap_or(after);
                 continue;
             };
             let name = inner.strip_suffix('?').unwrap_or(inner);
-            pieces.push(Piece::Text(before.into()));
+            pieces.push(TemplatePart::Text(before.into()));
             pieces.push(match column(name, names)? {
-                Some(at) => Piece::Cell { at, name: name.into(), may_be_empty: name != inner },
-                None => Piece::Text(format!("{{{inner}}}")),
+                Some(at) => {
+                    TemplatePart::Cell { at, name: name.into(), may_be_empty: name != inner }
+                }
+                None => TemplatePart::Text(format!("{{{inner}}}")),
             });
             rest = behind;
         }
-        pieces.push(Piece::Text(rest.into()));
+        pieces.push(TemplatePart::Text(rest.into()));
         Ok(Self(pieces))
     }
 
-    /// Fills a [`Word::parse_path`]. The braces of a cell are doubled, so that the cell stays text.
+    /// Fills an [`ArgTemplate::parse_path`]. The braces of a cell are doubled, so that the cell
+    /// stays text.
     pub(super) fn fill_path(&self, cells: &[&str]) -> Result<String, String> {
         self.fill_with(cells, |path, _, cell| {
             path.push_str(&cell.replace('{', "{{").replace('}', "}}"));
@@ -101,8 +106,8 @@ impl Word {
 
     pub(super) fn used_columns(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|piece| match piece {
-            Piece::Cell { name, .. } => Some(name.as_str()),
-            Piece::Text(_) => None,
+            TemplatePart::Cell { name, .. } => Some(name.as_str()),
+            TemplatePart::Text(_) => None,
         })
     }
 
@@ -122,8 +127,8 @@ impl Word {
         let mut word = String::new();
         for piece in &self.0 {
             match piece {
-                Piece::Text(text) => word.push_str(text),
-                Piece::Cell { at, name, may_be_empty } => {
+                TemplatePart::Text(text) => word.push_str(text),
+                TemplatePart::Cell { at, name, may_be_empty } => {
                     let cell = cells.get(*at).copied().unwrap_or_default();
                     // An empty cell is dangerous in `rm -r /srv/{name}`.
                     if cell.trim().is_empty() && !may_be_empty {

@@ -9,9 +9,9 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 /// The values of the arguments in `T`. Flattening this type declares no argument.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Added<T>(pub(crate) T);
+pub(crate) struct ExtraArgs<T>(pub(crate) T);
 
-impl<T: Args> Added<T> {
+impl<T: Args> ExtraArgs<T> {
     pub(crate) fn args() -> Vec<Arg> {
         Self::grammar().get_arguments().cloned().collect()
     }
@@ -26,7 +26,7 @@ impl<T: Args> Added<T> {
     }
 }
 
-impl<T> Deref for Added<T> {
+impl<T> Deref for ExtraArgs<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -34,7 +34,7 @@ impl<T> Deref for Added<T> {
     }
 }
 
-impl<T: FromArgMatches> Args for Added<T> {
+impl<T: FromArgMatches> Args for ExtraArgs<T> {
     fn augment_args(command: Command) -> Command {
         command
     }
@@ -44,7 +44,7 @@ impl<T: FromArgMatches> Args for Added<T> {
     }
 }
 
-impl<T: FromArgMatches> FromArgMatches for Added<T> {
+impl<T: FromArgMatches> FromArgMatches for ExtraArgs<T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         T::from_arg_matches(matches).map(Self)
     }

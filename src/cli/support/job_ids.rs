@@ -26,7 +26,7 @@ const SHOWN_MAX: usize = 10;
 
 /// What the ids will be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Purpose {
+pub(in crate::cli) enum LookupPurpose {
     /// A read. Any partial id that matches one job is accepted.
     Read(ReadArgs),
     /// A change or a dependency. See [`IdPart::surely_means`].
@@ -35,12 +35,12 @@ pub(in crate::cli) enum Purpose {
 
 /// Resolves one job argument, using the default read options.
 pub(in crate::cli) fn resolve_for_read(named: &Named, session: &Session) -> Result<JobId, Failure> {
-    resolve_one(named, Purpose::Read(ReadArgs::default()), session)
+    resolve_one(named, LookupPurpose::Read(ReadArgs::default()), session)
 }
 
 pub(in crate::cli) fn resolve_one(
     named: &Named,
-    purpose: Purpose,
+    purpose: LookupPurpose,
     session: &Session,
 ) -> Result<JobId, Failure> {
     match resolve_all(std::slice::from_ref(named), purpose, session)?.as_slice() {
@@ -51,7 +51,7 @@ pub(in crate::cli) fn resolve_one(
 
 pub(in crate::cli) fn resolve_all(
     named: &[Named],
-    purpose: Purpose,
+    purpose: LookupPurpose,
     session: &Session,
 ) -> Result<Vec<JobId>, Failure> {
     let mut found = Resolver { ids: Vec::new(), partial_ids: 0, purpose, session };
@@ -65,7 +65,7 @@ pub(in crate::cli) fn resolve_all(
 struct Resolver<'a> {
     ids: Vec<JobId>,
     partial_ids: usize,
-    purpose: Purpose,
+    purpose: LookupPurpose,
     session: &'a Session,
 }
 
@@ -111,10 +111,10 @@ impl Resolver<'_> {
     }
 }
 
-fn look_up(part: IdPart, purpose: Purpose, session: &Session) -> Result<JobId, Failure> {
+fn look_up(part: IdPart, purpose: LookupPurpose, session: &Session) -> Result<JobId, Failure> {
     let reads = match purpose {
-        Purpose::Read(reads) => reads,
-        Purpose::Change => ReadArgs::default(),
+        LookupPurpose::Read(reads) => reads,
+        LookupPurpose::Change => ReadArgs::default(),
     };
     let jobs = matching_jobs(part, reads, session).map_err(|failure| {
         failure.hint(format!("Resolving {part} requires listing all jobs; a full id does not."))
@@ -126,7 +126,7 @@ fn look_up(part: IdPart, purpose: Purpose, session: &Session) -> Result<JobId, F
                 format!("no job has an id that begins or ends with {part}"),
             ));
         }
-        [job] if purpose != Purpose::Change || part.surely_means(job.id) => return Ok(job.id),
+        [job] if purpose != LookupPurpose::Change || part.surely_means(job.id) => return Ok(job.id),
         [_] => "matches one job, but could also refer to a purged job".into(),
         jobs if jobs.len() > SHOWN_MAX => format!("matches more than {SHOWN_MAX} jobs"),
         jobs => format!("matches {} jobs", jobs.len()),

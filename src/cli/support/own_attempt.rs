@@ -45,20 +45,20 @@ pub(in crate::cli) fn send_next_step_note(
 
 /// Tells the cluster when this attempt holds its slot while waiting for a pending job, so that
 /// `raftq why` can explain a deadlock. The wait does not depend on the note, so errors are ignored.
-pub(super) struct WaitNotes {
+pub(super) struct WaitReporter {
     /// `None` outside a job, and once the cluster has rejected a note.
     attempt: Option<(JobId, Fence)>,
     noted: Option<JobId>,
 }
 
-impl WaitNotes {
+impl WaitReporter {
     pub(super) fn new() -> Self {
         Self { attempt: own_attempt("wait").ok(), noted: None }
     }
 
     /// Returns the note to send after a poll, if any. An earlier note stays valid while its job is
     /// unfinished.
-    pub(super) fn note_after_poll<'a>(
+    pub(super) fn wait_state_update<'a>(
         &self,
         jobs: impl Iterator<Item = &'a JobView> + Clone,
     ) -> Option<AttemptNote> {

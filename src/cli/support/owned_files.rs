@@ -13,7 +13,7 @@ use crate::cli::support::exit::Failure;
 
 /// Who may read a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Readers {
+pub(in crate::cli) enum FileAccess {
     Owner,
     All,
 }
@@ -40,7 +40,7 @@ pub(in crate::cli) fn make_dir(dir: &Path) -> Result<(), Failure> {
 }
 
 /// Writes files into a directory. All files are synced before any file is renamed into place.
-pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, Readers)]) -> Result<(), Failure> {
+pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, FileAccess)]) -> Result<(), Failure> {
     let mut ready: Vec<(PathBuf, PathBuf)> = Vec::new();
     for (name, text, readers) in files {
         let mut new = OsString::from(name);
@@ -54,13 +54,13 @@ pub(in crate::cli) fn write(dir: &Path, files: &[(&str, &str, Readers)]) -> Resu
     })
 }
 
-fn write_one(new: &Path, text: &str, readers: Readers, dir: &Path) -> io::Result<()> {
+fn write_one(new: &Path, text: &str, readers: FileAccess, dir: &Path) -> io::Result<()> {
     // Remove a leftover of an interrupted write.
     match fs::remove_file(new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let mode = if readers == Readers::Owner { 0o600 } else { 0o644 };
+    let mode = if readers == FileAccess::Owner { 0o600 } else { 0o644 };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, narrate};
-use crate::cli::support::own_attempt::WaitNotes;
+use crate::cli::support::own_attempt::WaitReporter;
 use crate::cli::support::session::{REQUEST_TIME, Session, convert_item_result};
 use crate::client::moment::Moment;
-use crate::client::wait::{Poll, WaitSet};
+use crate::client::wait::{PollRequest, WaitSet};
 use crate::jobs::job::JobView;
 use crate::types::JobId;
 use crate::wire::message::Code;
@@ -154,7 +154,7 @@ impl Drop for Collector {
 fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason {
     let mut outage = None;
     let mut was_reported = false;
-    let mut notes = WaitNotes::new();
+    let mut notes = WaitReporter::new();
     loop {
         let poll = shared.wait_for(|state| match state.end {
             Some(_) => Some(None),
@@ -171,7 +171,7 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason
         match session.poll_jobs(&poll.ids, wait, limit) {
             Ok(results) => {
                 outage = None;
-                let note = notes.note_after_poll(results.iter().flatten());
+                let note = notes.wait_state_update(results.iter().flatten());
                 shared.update(|state| {
                     state.waiting.record(&poll, results, sent);
                     not_before = state.waiting.earliest_poll_time();
@@ -190,7 +190,7 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> StopReason
     }
 }
 
-fn wait_time(poll: &Poll, deadline: Deadline) -> Duration {
+fn wait_time(poll: &PollRequest, deadline: Deadline) -> Duration {
     // The first request does not wait, so that each job's state is known even if an outage follows.
     if poll.has_unseen {
         return Duration::ZERO;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::cli::support::credentials::{KNOWN, OWN, setting};
 use crate::cli::support::exit::narrate;
-use crate::cli::support::owned_files::{Readers, make_dir, write};
+use crate::cli::support::owned_files::{FileAccess, make_dir, write};
 use crate::transport::tls::split_certificates;
 
 /// Returns the settings directory if its `ca.crt` and `bundle` have a CA in common. An exact match
@@ -29,7 +29,7 @@ pub(in crate::cli) fn save_credentials(authority: &str, own: &str, otherwise: &s
         ));
         return;
     }
-    let files = [(KNOWN, authority, Readers::All), (OWN, own, Readers::Owner)];
+    let files = [(KNOWN, authority, FileAccess::All), (OWN, own, FileAccess::Owner)];
     match make_dir(folder).and_then(|()| write(folder, &files)) {
         Ok(()) => narrate(&format!(
             "raftq: wrote {KNOWN} and {OWN} to {}, where your commands find them",

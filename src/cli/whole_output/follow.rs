@@ -5,7 +5,7 @@
 
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::{Next, Position, may_be_command_job};
+use crate::cli::whole_output::{AfterChunk, OutputCursor, may_be_command_job};
 use crate::client::output::Heard;
 use crate::types::{Fence, JobId};
 
@@ -20,7 +20,7 @@ pub(in crate::cli) struct Follower<'a> {
     session: &'a Session,
     id: JobId,
     /// The next byte to show. Before the first attempt of a job that waits, the fence is 0.
-    position: Option<Position>,
+    position: Option<OutputCursor>,
     /// The next event is the stored part of an output that was shown in full.
     skips_excerpt: bool,
     is_incomplete: bool,
@@ -49,11 +49,11 @@ impl<'a> Follower<'a> {
         let skips_excerpt = std::mem::take(&mut self.skips_excerpt);
         match &event {
             Heard::Waits => {
-                self.position.get_or_insert(Position::start(self.id, Fence(0)));
+                self.position.get_or_insert(OutputCursor::start(self.id, Fence(0)));
             }
             Heard::Attempt { fence, .. } => {
                 self.show_attempts_before(*fence, show)?;
-                self.position = Some(Position::start(self.id, *fence));
+                self.position = Some(OutputCursor::start(self.id, *fence));
             }
             Heard::Bytes(_) if skips_excerpt => return Ok(()),
             Heard::Bytes(bytes) => self.set_read_offset(offset.saturating_add(bytes.len() as u64)),
@@ -92,7 +92,7 @@ impl<'a> Follower<'a> {
 
     /// Shows the rest of the current attempt, and the attempts between it and `next`.
     fn show_attempts_before(&mut self, next: Fence, show: EventSink<'_>) -> Result<(), Failure> {
-        let Some(Position { id, fence: current, .. }) = self.position else { return Ok(()) };
+        let Some(OutputCursor { id, fence: current, .. }) = self.position else { return Ok(()) };
         for (fence, length) in
             self.attempt_output_lengths().filter(|it| (current..next).contains(&it.0))
         {
@@ -101,7 +101,7 @@ impl<'a> Follower<'a> {
                 if let Some(past) = past.into_iter().find(|past| past.fence == fence) {
                     show(Heard::Attempt { attempt: past.attempt, fence, worker: past.worker })?;
                 }
-                self.position = Some(Position::start(id, fence));
+                self.position = Some(OutputCursor::start(id, fence));
             }
             self.show_until(length, show)?;
         }
@@ -129,7 +129,7 @@ impl<'a> Follower<'a> {
             };
             piece.bytes.truncate(usize::try_from(room).unwrap_or(usize::MAX));
             if piece.bytes.is_empty() {
-                return Ok(end == END && piece.next == Next::End && piece.dropped == 0);
+                return Ok(end == END && piece.next == AfterChunk::End && piece.dropped == 0);
             }
             if piece.dropped > 0 {
                 self.is_incomplete = true;

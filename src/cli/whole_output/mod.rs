@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 pub(super) use follow::Follower;
-pub(super) use reader::{Chunk, Next, Position};
+pub(super) use reader::{AfterChunk, Chunk, OutputCursor};
 
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_output::{describe_end, print_output};
@@ -35,7 +35,7 @@ pub(super) enum CopyError {
 /// Prints a finished job's stdout and stderr, or one JSON object. If a command's output is
 /// incomplete, says why and returns [`Exit::Failure`].
 pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
-    let start = job.fence.map(|fence| Position::start(job.id, fence));
+    let start = job.fence.map(|fence| OutputCursor::start(job.id, fence));
     let Some(mut position) = start.filter(|_| job.output_cut && may_be_command_job(job, session))
     else {
         return print_output(job, session.json(), out).map(|()| Exit::Ok);
@@ -81,7 +81,7 @@ pub(super) fn may_be_command_job(job: &JobView, session: &Session) -> bool {
 /// Returns a finished job as if its record had all of its output.
 pub(super) fn with_whole_output(
     job: &JobView,
-    mut position: Position,
+    mut position: OutputCursor,
     session: &Session,
 ) -> Result<JobView, CopyError> {
     let (mut output, mut spans) = (BytesMut::new(), Vec::new());
@@ -105,7 +105,7 @@ pub(super) fn with_whole_output(
 /// Passes a finished job's output to `take`, from `position` to its end or its first gap.
 pub(super) fn for_each_output_chunk(
     job: &JobView,
-    position: &mut Position,
+    position: &mut OutputCursor,
     session: &Session,
     mut take: impl FnMut(Stream, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), CopyError> {
@@ -128,10 +128,10 @@ pub(super) fn for_each_output_chunk(
             take(span.shown_on(), bytes).map_err(CopyError::Write)?;
         }
         match piece.next {
-            Next::More => {}
-            Next::Later => std::thread::sleep(STOPPING_PAUSE),
-            Next::End => return if lacks_stderr { Err(mixed()) } else { Ok(()) },
-            Next::Unknown => {
+            AfterChunk::More => {}
+            AfterChunk::Later => std::thread::sleep(STOPPING_PAUSE),
+            AfterChunk::End => return if lacks_stderr { Err(mixed()) } else { Ok(()) },
+            AfterChunk::Unknown => {
                 return Err(CopyError::Incomplete("its worker did not report its end".into()));
             }
         }

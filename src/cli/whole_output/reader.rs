@@ -14,7 +14,7 @@ use crate::wire::output::full::FullOutput;
 
 /// A position in an attempt's output.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cli) struct Position {
+pub(in crate::cli) struct OutputCursor {
     pub(in crate::cli) id: JobId,
     pub(in crate::cli) fence: Fence,
     pub(in crate::cli) offset: u64,
@@ -27,12 +27,12 @@ pub(in crate::cli) struct Chunk {
     pub(in crate::cli) bytes: Bytes,
     /// `None` if the worker has not recorded the streams.
     pub(in crate::cli) layout: Option<Layout>,
-    pub(in crate::cli) next: Next,
+    pub(in crate::cli) next: AfterChunk,
 }
 
 /// What follows a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Next {
+pub(in crate::cli) enum AfterChunk {
     /// There may be more output now.
     More,
     /// The attempt is running, and has printed no more yet.
@@ -42,7 +42,7 @@ pub(in crate::cli) enum Next {
     Unknown,
 }
 
-impl Position {
+impl OutputCursor {
     pub(in crate::cli) fn start(id: JobId, fence: Fence) -> Self {
         Self { id, fence, offset: 0 }
     }
@@ -75,10 +75,14 @@ impl Position {
         };
         let FullOutput { from, bytes, running, length, layout, .. } = *output;
         let (from, next) = match length {
-            Some(length) if bytes.is_empty() => (length, Next::End),
-            Some(length) if from.saturating_add(bytes.len() as u64) >= length => (from, Next::End),
-            None if bytes.is_empty() => (from, if running { Next::Later } else { Next::Unknown }),
-            Some(_) | None => (from, Next::More),
+            Some(length) if bytes.is_empty() => (length, AfterChunk::End),
+            Some(length) if from.saturating_add(bytes.len() as u64) >= length => {
+                (from, AfterChunk::End)
+            }
+            None if bytes.is_empty() => {
+                (from, if running { AfterChunk::Later } else { AfterChunk::Unknown })
+            }
+            Some(_) | None => (from, AfterChunk::More),
         };
         Ok(Chunk { dropped: from.saturating_sub(offset), bytes, layout, next })
     }

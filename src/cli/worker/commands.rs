@@ -20,7 +20,7 @@ use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, JobTokens, TOKEN_VAR
 use crate::node::file_limit;
 use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
-use crate::worker::equipment::Equipment;
+use crate::worker::equipment::WorkerSetup;
 use crate::worker::guard::check_run_as;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::guard_link::FromGuard;
@@ -222,7 +222,7 @@ fn worker_name_for_host(host: &str, suffix: Option<u32>) -> WorkerId {
 pub(super) fn start(
     flags: &CommandFlags,
     mut config: Config,
-    equipment: Equipment,
+    equipment: WorkerSetup,
     host: ExecHost,
     client: &Client,
 ) -> Result<Runner, String> {

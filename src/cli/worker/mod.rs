@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use signal_hook::consts::SIGINT;
 
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -42,7 +42,7 @@ use crate::node::memory::{process_tree_limit_bytes, warn_if_oom_kills_cgroup};
 use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
-use crate::worker::equipment::{self, Equipment, EquipmentArgs};
+use crate::worker::equipment::{self, EquipmentArgs, WorkerSetup};
 use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
@@ -57,13 +57,13 @@ pub(crate) struct WorkerOptions {
     pub(super) args: WorkerArgs,
 
     #[command(flatten)]
-    commands: Added<CommandOptions>,
+    commands: ExtraArgs<CommandOptions>,
 
     #[command(flatten)]
-    equipment: Added<EquipmentArgs>,
+    equipment: ExtraArgs<EquipmentArgs>,
 
     #[command(flatten)]
-    added: Added<AddedVerbs>,
+    added: ExtraArgs<AddedVerbs>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -74,8 +74,8 @@ struct AddedVerbs {
 
 impl From<WorkerArgs> for WorkerOptions {
     fn from(args: WorkerArgs) -> Self {
-        let (commands, equipment) = (Added::default(), Added::default());
-        Self { args, commands, equipment, added: Added::default() }
+        let (commands, equipment) = (ExtraArgs::default(), ExtraArgs::default());
+        Self { args, commands, equipment, added: ExtraArgs::default() }
     }
 }
 
@@ -97,9 +97,9 @@ enum AddedVerb {
 #[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    args = Added::<CommandOptions>::args(),
-    args = Added::<EquipmentArgs>::args(),
-    subcommands = Added::<AddedVerbs>::subcommands(),
+    args = ExtraArgs::<CommandOptions>::args(),
+    args = ExtraArgs::<EquipmentArgs>::args(),
+    subcommands = ExtraArgs::<AddedVerbs>::subcommands(),
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
         raftq worker --commands --dedicated --resource gpu=0,1\n  \
@@ -442,7 +442,7 @@ fn payload_options_error(args: &WorkerArgs) -> Option<String> {
 fn start_payload_worker(
     args: &WorkerArgs,
     mut config: Config,
-    equipment: Equipment,
+    equipment: WorkerSetup,
     host: ExecHost,
 ) -> Result<Runner, String> {
     if std::env::var_os("RAFTQ_TOKEN").is_some_and(|token| !token.is_empty()) {
@@ -456,7 +456,7 @@ fn start_payload_worker(
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
     let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
-    Runner::start_with_equipment(config, equipment, jobs, host)
+    Runner::start_with_setup(config, equipment, jobs, host)
         .map_err(|error| format!("its guard process failed: {error}"))
 }
 
@@ -516,12 +516,12 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
     let (data, memory_bytes) = (args.data.as_deref(), process_tree_limit_bytes());
     let equipment = options
         .equipment
-        .build_equipment(&name, is_named, data, memory_bytes)
+        .build_worker_setup(&name, is_named, data, memory_bytes)
         .map_err(start_failure)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
         let owner_group = flags.run_as_owner.clone();
-        let equipment = Equipment { selection: selection(args, flags), owner_group, ..equipment };
+        let equipment = WorkerSetup { selection: selection(args, flags), owner_group, ..equipment };
         let serves = equipment.selection.to_string();
         (commands::start(flags, config, equipment, host, client), serves)
     } else {

@@ -14,16 +14,16 @@ use crate::wire::message::{Code, Filter, Refusal};
 
 /// The elements that a change of some arrays extends to.
 #[derive(Debug, Default)]
-pub(crate) struct Elements(BTreeMap<JobId, Selected>);
+pub(crate) struct ArrayElements(BTreeMap<JobId, SelectedElements>);
 
 #[derive(Debug)]
-struct Selected {
+struct SelectedElements {
     /// Whether the change also applies to the array's own job.
     has_array: bool,
     ids: Vec<JobId>,
 }
 
-impl Elements {
+impl ArrayElements {
     pub(crate) fn of_array(&self, array: JobId) -> &[JobId] {
         self.0.get(&array).map_or(&[], |it| &it.ids)
     }
@@ -56,8 +56,8 @@ impl Elements {
             .collect()
     }
 
-    /// Converts the results of [`Elements::expand`] to one result per id. An array gets the first
-    /// refusal among its jobs.
+    /// Converts the results of [`ArrayElements::expand`] to one result per id. An array gets the
+    /// first refusal among its jobs.
     pub(crate) fn collapse(&self, ids: &[JobId], results: Results) -> Results {
         if self.0.is_empty() {
             return results;
@@ -164,8 +164,8 @@ impl Client {
         &self,
         arrays: &[(JobId, Status)],
         cancelled_too: bool,
-    ) -> Result<Elements, Error> {
-        let mut elements = Elements::default();
+    ) -> Result<ArrayElements, Error> {
+        let mut elements = ArrayElements::default();
         for &(array, status) in arrays.iter().filter(|(_, it)| *it != Status::Completed) {
             let mut ids = self.elements_with_status(array, Status::Failed).await?;
             if cancelled_too || status == Status::Cancelled {
@@ -173,7 +173,7 @@ impl Client {
             }
             // The failed elements of a pending array can be retried without waiting for the rest.
             let has_array = status.is_final() && !ids.is_empty();
-            elements.0.insert(array, Selected { has_array, ids });
+            elements.0.insert(array, SelectedElements { has_array, ids });
         }
         Ok(elements)
     }
@@ -183,11 +183,11 @@ impl Client {
     pub(super) async fn pending_elements(
         &self,
         arrays: impl Iterator<Item = JobId>,
-    ) -> Result<Elements, Error> {
-        let mut elements = Elements::default();
+    ) -> Result<ArrayElements, Error> {
+        let mut elements = ArrayElements::default();
         for array in arrays {
             let ids = self.elements_with_status(array, Status::Pending).await?;
-            elements.0.insert(array, Selected { has_array: true, ids });
+            elements.0.insert(array, SelectedElements { has_array: true, ids });
         }
         Ok(elements)
     }

@@ -13,14 +13,14 @@ use crate::types::{JobId, QueueName};
 
 /// The parts of a job that decide what it waits for.
 #[derive(Clone, Debug)]
-pub(crate) struct Outline {
+pub(crate) struct DependencyInfo {
     pub(crate) id: JobId,
     pub(crate) queue: QueueName,
     pub(crate) status: Status,
     pub(crate) options: Option<Arc<Options>>,
 }
 
-impl Outline {
+impl DependencyInfo {
     pub(crate) fn from_job(job: JobView) -> Self {
         Self { id: job.id, queue: job.queue, status: job.status, options: job.options }
     }
@@ -38,7 +38,7 @@ impl Client {
     /// is in an ordered group, and would wait for a failed or cancelled job that is not retried.
     pub(crate) async fn retries_that_would_block_groups(
         &self,
-        listed: &[Outline],
+        listed: &[DependencyInfo],
     ) -> Result<BTreeMap<JobId, String>, Error> {
         let ordered = self.dependents_in_ordered_groups(listed).await?;
         let (dependents, causes) = self.trace_prerequisites(listed, &ordered).await?;
@@ -67,8 +67,8 @@ impl Client {
 
     async fn dependents_in_ordered_groups<'a>(
         &self,
-        listed: &'a [Outline],
-    ) -> Result<BTreeMap<JobId, &'a Outline>, Error> {
+        listed: &'a [DependencyInfo],
+    ) -> Result<BTreeMap<JobId, &'a DependencyInfo>, Error> {
         let (mut is_ordered, mut found) = (BTreeMap::new(), BTreeMap::new());
         for job in listed {
             if job.options().group_or_owner().is_none() || !job.options().is_tied() {
@@ -89,13 +89,13 @@ impl Client {
     /// the failed and cancelled jobs that it reaches outside `listed`.
     async fn trace_prerequisites(
         &self,
-        listed: &[Outline],
-        start: &BTreeMap<JobId, &Outline>,
-    ) -> Result<(Dependents, Vec<Outline>), Error> {
+        listed: &[DependencyInfo],
+        start: &BTreeMap<JobId, &DependencyInfo>,
+    ) -> Result<(Dependents, Vec<DependencyInfo>), Error> {
         let listed = listed.iter().map(|job| (job.id, job)).collect_map();
         let (mut dependents, mut causes) = (Dependents::new(), Vec::new());
         let mut seen: BTreeSet<JobId> = start.keys().copied().collect();
-        let mut open: Vec<Outline> = start.values().map(|job| (*job).clone()).collect();
+        let mut open: Vec<DependencyInfo> = start.values().map(|job| (*job).clone()).collect();
         while !open.is_empty() {
             let mut unknown = Vec::new();
             while let Some(job) = open.pop() {
@@ -114,7 +114,9 @@ impl Client {
                     }
                 }
             }
-            for job in self.fetch_each(&unknown, Outline::from_job).await?.into_iter().flatten() {
+            for job in
+                self.fetch_each(&unknown, DependencyInfo::from_job).await?.into_iter().flatten()
+            {
                 match job.status {
                     Status::Pending => open.push(job),
                     Status::Failed | Status::Cancelled => causes.push(job),

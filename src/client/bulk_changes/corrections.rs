@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::client::bulk_changes::{Elements, Results, has_code};
+use crate::client::bulk_changes::{ArrayElements, Results, has_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::RetryMode;
@@ -94,7 +94,7 @@ impl Client {
     pub(crate) async fn retry_with_elements(
         &self,
         ids: &[JobId],
-        elements: &Elements,
+        elements: &ArrayElements,
         correction: &Correction,
         mode: RetryMode,
     ) -> Result<Results, Error> {

@@ -25,9 +25,9 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
 #[cfg(feature = "server")]
-pub(crate) use crate::client::bulk_changes::arrays::Elements;
+pub(crate) use crate::client::bulk_changes::arrays::ArrayElements;
 #[cfg(feature = "server")]
-pub(crate) use crate::client::bulk_changes::blocked_retries::Outline;
+pub(crate) use crate::client::bulk_changes::blocked_retries::DependencyInfo;
 pub(crate) use crate::client::bulk_changes::owners::ChangeCounts;
 
 /// Jobs that are fetched at once. Each may have a large output.

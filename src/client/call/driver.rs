@@ -37,7 +37,7 @@ const ELECTION_GRACE: Duration = Duration::from_millis(1500);
 const LAST_ATTEMPT_MARGIN: Duration = Duration::from_millis(500);
 
 /// Lets a node withdraw the writes that it relays for a caller.
-pub(crate) trait Veto: Debug + Send + Sync + RefUnwindSafe {
+pub(crate) trait RelayCheck: Debug + Send + Sync + RefUnwindSafe {
     /// Returns the reason, from the moment at which no further write may be sent.
     fn refusal(&self) -> Option<Refusal>;
 }
@@ -99,7 +99,7 @@ pub(in crate::client) async fn relay(
     pool: &Arc<Pool>,
     request: Arc<Request>,
     only: Option<Addr>,
-    veto: &dyn Veto,
+    veto: &dyn RelayCheck,
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let (began, veto) = (clock::now(), request.is_change().then_some(veto));
@@ -125,7 +125,7 @@ struct Driver<'a> {
     unreached_leader: Option<LeaderHint>,
     /// The follower redirected a request instead of forwarding it, so it runs an older release.
     is_not_forwarded: bool,
-    veto: Option<&'a dyn Veto>,
+    veto: Option<&'a dyn RelayCheck>,
 }
 
 impl<'a> Driver<'a> {
@@ -153,7 +153,7 @@ impl<'a> Driver<'a> {
     async fn run(mut self, mut now: Moment) -> Result<Reply, Error> {
         let deadline = self.call.deadline();
         loop {
-            if let Some(refusal) = self.veto.and_then(Veto::refusal) {
+            if let Some(refusal) = self.veto.and_then(RelayCheck::refusal) {
                 return Err(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
             }
             if self.pool.is_closed() {
@@ -220,7 +220,7 @@ impl<'a> Driver<'a> {
             let (veto, mut was_sent) = (self.veto, false);
             // The request may wait for a permit. Dropping the future withdraws an unsent request.
             poll_fn(|cx| {
-                if veto.and_then(Veto::refusal).is_some() {
+                if veto.and_then(RelayCheck::refusal).is_some() {
                     return Poll::Ready(RequestOutcome::TimedOut { was_sent });
                 }
                 was_sent = true;
@@ -276,7 +276,7 @@ impl<'a> Driver<'a> {
             if let Some(hint) = refusal.leader.as_ref().filter(|_| refusal.code == Code::NotLeader)
             {
                 if let Some(rejection) = pool.rejection_by(&hint.addr, self.started_at) {
-                    if self.start_or_read_rejection_timer(now) >= ELECTION_GRACE {
+                    if self.time_since_first_rejection(now) >= ELECTION_GRACE {
                         return Some(Err(self.call.fail_with_rejection(
                             &pool.cluster(),
                             rejection,
@@ -299,7 +299,7 @@ impl<'a> Driver<'a> {
     /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
     fn on_unreachable(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
         match self.auth_rejection_and_retry_time() {
-            Some((refusal, grace)) if self.start_or_read_rejection_timer(now) >= grace => {
+            Some((refusal, grace)) if self.time_since_first_rejection(now) >= grace => {
                 return Some(self.call.fail_with_rejection(&self.pool.cluster(), refusal, now));
             }
             Some(_) => {}
@@ -309,7 +309,7 @@ impl<'a> Driver<'a> {
         None
     }
 
-    fn start_or_read_rejection_timer(&mut self, now: Moment) -> Duration {
+    fn time_since_first_rejection(&mut self, now: Moment) -> Duration {
         now.since(*self.rejected_at.get_or_insert(now))
     }
 

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_of_a_lower_term_is_ignored() {
+    fn leader_hint_of_a_lower_term_is_ignored() {
         let mut cluster = cluster(&["a"]);
         assert!(cluster.learn(&hint(2, "b", 7)));
         assert!(!cluster.learn(&hint(1, "a", 6)));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn welcome_replaces_voters_and_keeps_seeds() {
+    fn handshake_replaces_known_voters_and_keeps_seed_addresses() {
         let mut cluster = cluster(&["a"]);
         let mut welcome = Welcome {
             version: 1,

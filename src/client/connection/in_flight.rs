@@ -19,7 +19,7 @@ use futures::task::{AtomicWaker, noop_waker_ref};
 use crate::client::call::known_nodes::Addr;
 use crate::client::clock;
 use crate::client::connection::merging::{self, MERGED_IN_FLIGHT_MAX};
-use crate::client::connection::pacing::{Pacer, Permit};
+use crate::client::connection::pacing::{Permit, ProposalLimiter};
 use crate::client::connection::write_buffer::WriteBuffer;
 use crate::client::connection::{RequestOutcome, Route};
 use crate::client::moment::Moment;
@@ -70,7 +70,7 @@ pub(crate) struct Shared {
     permit_sender: Sender<()>,
     permit_receiver: Receiver<()>,
     /// See [`Shared::acquire_proposal_permit`]. Never lock `state` while the pacer is locked.
-    proposals: Pacer,
+    proposals: ProposalLimiter,
     /// Bytes written since the last frame from the node.
     bytes_since_response: AtomicU64,
     /// The socket was full, and has since accepted bytes.
@@ -197,7 +197,7 @@ impl Shared {
             socket,
             permit_sender,
             permit_receiver,
-            proposals: Pacer::new(PROPOSALS_IN_FLIGHT),
+            proposals: ProposalLimiter::new(PROPOSALS_IN_FLIGHT),
             bytes_since_response: AtomicU64::new(0),
             has_drained: AtomicBool::new(false),
             task: AtomicWaker::new(),
@@ -448,7 +448,7 @@ impl Shared {
 
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
     /// bytes sent since the node last responded.
-    pub(crate) fn extra_silence_intervals(&self) -> u64 {
+    pub(crate) fn extra_timeout_intervals(&self) -> u64 {
         self.bytes_since_response.load(Ordering::Relaxed) / BYTES_PER_STEP
     }
 

@@ -502,7 +502,7 @@ impl Driver {
         }
         self.silent_steps += 1;
         let allowed =
-            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_silence_intervals());
+            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_timeout_intervals());
         if u64::from(self.silent_steps) >= allowed {
             let silence = SILENCE_STEP.saturating_mul(self.silent_steps);
             return Some(format!("no response for {:.1} s", silence.as_secs_f64()));

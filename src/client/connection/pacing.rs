@@ -1,7 +1,7 @@
 //! Limits a connection's proposals in flight, and admits waiting proposals in order of arrival.
 //!
 //! A released permit passes directly to the oldest waiter, so a new proposal cannot overtake it.
-//! Waiters have no timers: the connection's task calls [`Pacer::admit_overdue_waiters`].
+//! Waiters have no timers: the connection's task calls [`ProposalLimiter::admit_overdue_waiters`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use crate::client::moment::Moment;
 
 /// A first-in, first-out semaphore that also admits a waiter when its deadline passes.
 #[derive(Debug)]
-pub(super) struct Pacer(Mutex<Queue>);
+pub(super) struct ProposalLimiter(Mutex<Queue>);
 
 /// There are waiters only while `admitted` is at least `limit`.
 #[derive(Debug)]
@@ -35,13 +35,13 @@ pub(super) struct Waiter {
 /// A permit for one proposal in flight, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit<'a> {
-    pacer: &'a Pacer,
+    pacer: &'a ProposalLimiter,
     /// Set if the caller has joined the queue. While the queue has the ticket, the permit is not
     /// yet granted.
     ticket: Option<u64>,
 }
 
-impl Pacer {
+impl ProposalLimiter {
     pub(super) fn new(limit: usize) -> Self {
         Self(Mutex::new(Queue { limit, admitted: 0, next_ticket: 0, waiters: BTreeMap::new() }))
     }
@@ -129,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    fn join(pacer: &Pacer, until_ms: u64) -> BoxFuture<'_, Permit<'_>> {
+    fn join(pacer: &ProposalLimiter, until_ms: u64) -> BoxFuture<'_, Permit<'_>> {
         pacer.acquire(Moment(until_ms)).boxed()
     }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     /// Returns the number of permits and of waiters.
-    fn counts(pacer: &Pacer) -> (usize, usize) {
+    fn counts(pacer: &ProposalLimiter) -> (usize, usize) {
         let queue = pacer.queue();
         (queue.admitted, queue.waiters.len())
     }
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn waiters_are_admitted_in_fifo_order() {
-        let (pacer, woken) = (Pacer::new(2), Arc::new(Mutex::new(Vec::new())));
+        let (pacer, woken) = (ProposalLimiter::new(2), Arc::new(Mutex::new(Vec::new())));
         let _other = pacer.try_acquire().unwrap();
         let mut permit = pacer.try_acquire().unwrap();
         let mut waiters = [30, 20, 10].map(|until_ms| join(&pacer, until_ms));
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn dropped_waiter_neither_keeps_nor_frees_a_permit() {
-        let pacer = Pacer::new(1);
+        let pacer = ProposalLimiter::new(1);
         let permit = pacer.try_acquire().unwrap();
         let [waiting, admitted, mut last] = [10; 3].map(|until_ms| join(&pacer, until_ms));
         drop(waiting);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn overdue_waiter_is_admitted_above_the_limit_and_counts_towards_it() {
-        let pacer = Pacer::new(1);
+        let pacer = ProposalLimiter::new(1);
         let permit = pacer.try_acquire().unwrap();
         let [mut patient, mut hasty] = [20, 10].map(|until_ms| join(&pacer, until_ms));
         assert_eq!(pacer.admit_overdue_waiters(Moment(9)).1, Some(Moment(10)));
@@ -203,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn closed_pacer_admits_every_caller() {
-        let pacer = Pacer::new(1);
+    fn closed_limiter_admits_every_caller() {
+        let pacer = ProposalLimiter::new(1);
         let _permit = pacer.try_acquire().unwrap();
         let mut waiter = join(&pacer, 10);
         pacer.close();

@@ -31,7 +31,7 @@ pub(crate) struct Pool {
     /// One slot per dialled address. Broken connections are removed. The map therefore holds at
     /// most [`crate::client::call::known_nodes::ADDRS_MAX`] known addresses, plus the addresses
     /// from leader hints.
-    slots: Mutex<BTreeMap<Addr, Slot>>,
+    slots: Mutex<BTreeMap<Addr, PoolEntry>>,
     /// Shared with sibling pools.
     settings: Arc<Settings>,
     /// Shared with sibling pools, so that a failure is logged once.
@@ -44,7 +44,7 @@ pub(crate) struct Pool {
 }
 
 #[derive(Clone, Debug)]
-enum Slot {
+enum PoolEntry {
     Dialing(Dial),
     Connected(Connection),
 }
@@ -76,7 +76,7 @@ impl Pool {
 
     /// Returns a pool with its own connections. Both pools learn of a new leader together, so that
     /// one that only polls for jobs does not stay with a former leader.
-    pub(crate) fn sibling(&self) -> Arc<Self> {
+    pub(crate) fn clone_without_connections(&self) -> Arc<Self> {
         Self::with_shared_state(
             Arc::clone(&self.cluster),
             Arc::clone(&self.settings),
@@ -90,7 +90,7 @@ impl Pool {
         let forwarding = self.forwarding().clone();
         let mut shared = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
         shared.upgrade().unwrap_or_else(|| {
-            let spare = self.sibling();
+            let spare = self.clone_without_connections();
             *spare.forwarding() = forwarding;
             *shared = Arc::downgrade(&spare);
             spare
@@ -104,19 +104,19 @@ impl Pool {
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.
     pub(crate) fn replace_connections_with(&self, spare: &Self) {
         let mut open = spare.slots().clone();
-        open.retain(|_, slot| matches!(slot, Slot::Connected(_)));
+        open.retain(|_, slot| matches!(slot, PoolEntry::Connected(_)));
         let mut slots = self.slots();
         if !self.is_closed() {
-            slots.retain(|_, slot| matches!(slot, Slot::Dialing(_)));
+            slots.retain(|_, slot| matches!(slot, PoolEntry::Dialing(_)));
             slots.extend(open);
         }
     }
 
     /// Returns the connections that have requests in flight.
     pub(crate) fn busy_connections(&self) -> Vec<Connection> {
-        let busy = |slot: &Slot| match slot {
-            Slot::Connected(connection) if !connection.is_idle() => Some(connection.clone()),
-            Slot::Connected(_) | Slot::Dialing(_) => None,
+        let busy = |slot: &PoolEntry| match slot {
+            PoolEntry::Connected(connection) if !connection.is_idle() => Some(connection.clone()),
+            PoolEntry::Connected(_) | PoolEntry::Dialing(_) => None,
         };
         self.slots().values().filter_map(busy).collect()
     }
@@ -127,7 +127,7 @@ impl Pool {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<Addr, Slot>> {
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<Addr, PoolEntry>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -175,7 +175,7 @@ impl Pool {
     /// finish.
     fn retire_old_token_connections(&self, token: Option<&Secret>) {
         self.slots()
-            .retain(|_, slot| !matches!(slot, Slot::Connected(open) if open.token() != token));
+            .retain(|_, slot| !matches!(slot, PoolEntry::Connected(open) if open.token() != token));
     }
 
     fn is_connected_to(&self, leader: &LeaderHint) -> bool {
@@ -249,7 +249,7 @@ impl Pool {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         for slot in std::mem::take(&mut *self.slots()).into_values() {
-            if let Slot::Connected(connection) = slot {
+            if let PoolEntry::Connected(connection) = slot {
                 connection.close();
             }
         }
@@ -258,10 +258,10 @@ impl Pool {
     /// Returns the connection to `addr` if it is usable.
     pub(crate) fn existing_connection(&self, addr: &Addr) -> Option<Connection> {
         match self.slots().get(addr) {
-            Some(Slot::Connected(connection)) if !connection.is_broken() => {
+            Some(PoolEntry::Connected(connection)) if !connection.is_broken() => {
                 Some(connection.clone())
             }
-            Some(Slot::Connected(_) | Slot::Dialing(_)) | None => None,
+            Some(PoolEntry::Connected(_) | PoolEntry::Dialing(_)) | None => None,
         }
     }
 
@@ -290,8 +290,8 @@ impl Pool {
         let mut rest = addrs.iter();
         loop {
             match rest.next().map(|addr| self.slot(addr)) {
-                Some(Slot::Connected(connection)) => return Ok(connection),
-                Some(Slot::Dialing(dial)) => dials.push(dial),
+                Some(PoolEntry::Connected(connection)) => return Ok(connection),
+                Some(PoolEntry::Dialing(dial)) => dials.push(dial),
                 None if dials.is_empty() => return Err(failures),
                 None => {}
             }
@@ -311,20 +311,20 @@ impl Pool {
     }
 
     /// Returns the slot for `addr`, and starts connecting if necessary.
-    fn slot(self: &Arc<Self>, addr: &Addr) -> Slot {
+    fn slot(self: &Arc<Self>, addr: &Addr) -> PoolEntry {
         let mut slots = self.slots();
         match slots.get(addr) {
-            Some(Slot::Connected(connection)) if connection.is_broken() => {}
+            Some(PoolEntry::Connected(connection)) if connection.is_broken() => {}
             Some(slot) => return slot.clone(),
             None => {}
         }
         // Drop all broken connections: a removed node is never dialled again and would leak a
         // socket.
         slots.retain(
-            |_, slot| !matches!(slot, Slot::Connected(connection) if connection.is_broken()),
+            |_, slot| !matches!(slot, PoolEntry::Connected(connection) if connection.is_broken()),
         );
         let (done, dial) = oneshot::channel();
-        let slot = Slot::Dialing(dial.shared());
+        let slot = PoolEntry::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
         drop(slots);
         tasks::spawn(dial_and_store_in_pool(Arc::downgrade(self), addr.clone(), done));
@@ -348,7 +348,7 @@ impl Pool {
                 }
                 drop(forwarding);
                 self.retire_old_token_connections(connection.token());
-                self.slots().insert(addr.clone(), Slot::Connected(connection.clone()));
+                self.slots().insert(addr.clone(), PoolEntry::Connected(connection.clone()));
             }
             Err(error) => {
                 // Warn, because a worker retries indefinitely and would otherwise be idle without

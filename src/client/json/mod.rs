@@ -154,7 +154,7 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> 
 /// Why a text is not a value of the expected type.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(super) struct Mismatch {
+pub(super) struct JsonDecodeError {
     /// Names the offending field.
     message: String,
     /// The value has a field or a variant that a newer version of the type may accept.
@@ -162,14 +162,16 @@ pub(super) struct Mismatch {
 }
 
 /// Parses exactly one JSON value.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Mismatch> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonDecodeError> {
     let mut parser = serde_json::Deserializer::from_slice(bytes);
     let value = serde_path_to_error::deserialize(&mut parser).map_err(|error| {
         let cause = error.inner().to_string();
         let is_unknown = UNKNOWN_VALUE_ERRORS.iter().any(|start| cause.starts_with(start));
-        Mismatch { message: error.to_string(), is_unknown }
+        JsonDecodeError { message: error.to_string(), is_unknown }
     })?;
-    parser.end().map_err(|error| Mismatch { message: error.to_string(), is_unknown: false })?;
+    parser
+        .end()
+        .map_err(|error| JsonDecodeError { message: error.to_string(), is_unknown: false })?;
     Ok(value)
 }
 

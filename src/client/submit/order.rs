@@ -47,13 +47,13 @@ pub(in crate::client) struct SubmitOrder(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     next_number: u64,
-    submits: BTreeMap<u64, Submit>,
+    submits: BTreeMap<u64, QueuedSubmit>,
     /// The numbers of each key's submits. No set is empty.
     submits_by_key: BTreeMap<Key, BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
-struct Submit {
+struct QueuedSubmit {
     keys: BTreeSet<Key>,
     /// The number of keys that have an earlier submit.
     blocked_keys: usize,
@@ -67,7 +67,7 @@ struct Submit {
 
 /// A submit's place in the order, until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Ticket {
+pub(super) struct OrderGuard {
     order: Arc<SubmitOrder>,
     number: u64,
 }
@@ -84,7 +84,7 @@ pub(super) enum WaitOutcome {
 
 impl SubmitOrder {
     /// Adds a submit behind the others. With a `job`, it may share a request.
-    pub(super) fn join(self: &Arc<Self>, keys: BTreeSet<Key>, job: Option<NewJob>) -> Ticket {
+    pub(super) fn join(self: &Arc<Self>, keys: BTreeSet<Key>, job: Option<NewJob>) -> OrderGuard {
         let mut state = self.state();
         let (number, mut blocked_keys) = (state.next_number, 0);
         state.next_number += 1;
@@ -94,9 +94,9 @@ impl SubmitOrder {
             lane.insert(number);
         }
         let submit =
-            Submit { keys, blocked_keys, job, is_shared: false, result: None, waker: None };
+            QueuedSubmit { keys, blocked_keys, job, is_shared: false, result: None, waker: None };
         state.submits.insert(number, submit);
-        Ticket { order: Arc::clone(self), number }
+        OrderGuard { order: Arc::clone(self), number }
     }
 
     /// Ends a submit's part in a shared request. Without a result, it waits for its turn again.
@@ -135,7 +135,7 @@ impl State {
     }
 }
 
-impl Ticket {
+impl OrderGuard {
     pub(super) async fn wait_for_turn(&self, deadline: Moment) -> WaitOutcome {
         let turn = |cx: &mut Context<'_>| {
             self.poll(cx, |submit| (submit.blocked_keys == 0).then_some(WaitOutcome::First))
@@ -143,7 +143,7 @@ impl Ticket {
         if let Some(turn) = clock::timeout_at(deadline, poll_fn(turn)).await {
             return turn;
         }
-        let withdraw = |submit: &mut Submit| {
+        let withdraw = |submit: &mut QueuedSubmit| {
             submit.job = None;
             Some(WaitOutcome::TimedOut)
         };
@@ -154,7 +154,7 @@ impl Ticket {
     fn poll(
         &self,
         cx: &Context<'_>,
-        decide: impl Fn(&mut Submit) -> Option<WaitOutcome>,
+        decide: impl Fn(&mut QueuedSubmit) -> Option<WaitOutcome>,
     ) -> Poll<WaitOutcome> {
         let mut state = self.order.state();
         let submit = state.submits.get_mut(&self.number).expect("a ticket has an entry");
@@ -186,7 +186,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for OrderGuard {
     fn drop(&mut self) {
         let (mut guard, mut wakers) = (self.order.state(), Vec::new());
         let State { submits, submits_by_key, .. } = &mut *guard;

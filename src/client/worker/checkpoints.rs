@@ -15,8 +15,8 @@ use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::client::worker::ledger::Ledger;
-use crate::client::worker::scope::Caller;
+use crate::client::worker::ledger::CheckpointCache;
+use crate::client::worker::scope::StepCaller;
 use crate::jobs::checkpoints::limits::{duplicate_name_error, job_totals_limit_error, name_error};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, kind_mismatch_error,
@@ -30,18 +30,18 @@ use crate::wire::message::{Code, Reply, Request};
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Marks a name as used. Dropping the value frees the name, so that a failed step can be repeated.
-struct Claim<'a> {
-    ledger: &'a Ledger,
+struct NameGuard<'a> {
+    ledger: &'a CheckpointCache,
     name: Option<&'a str>,
 }
 
-impl Claim<'_> {
+impl NameGuard<'_> {
     fn keep(mut self) {
         self.name = None;
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for NameGuard<'_> {
     fn drop(&mut self) {
         if let Some(name) = self.name {
             self.ledger.state().used.remove(name);
@@ -146,7 +146,7 @@ impl Context {
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
-        let value = self.scope().run_attributed_to(Caller::Step, work).await;
+        let value = self.scope().run_attributed_to(StepCaller::Step, work).await;
         let has_failed = value.as_ref().is_err_and(|it| {
             it.next().retry_after_ms().is_none()
                 && self.scope().seal().suspension().as_ref() != Some(it)
@@ -167,7 +167,7 @@ impl Context {
         &'a self,
         kind: CheckpointKind,
         name: &'a str,
-    ) -> Result<(Claim<'a>, Option<Checkpoint>), Failure> {
+    ) -> Result<(NameGuard<'a>, Option<Checkpoint>), Failure> {
         if let Some(fault) = name_error(name) {
             return Err(Failure::final_(fault));
         }
@@ -193,7 +193,7 @@ impl Context {
         if !state.used.insert(name.into()) {
             return Err(Failure::final_(duplicate_name_error(name)));
         }
-        Ok((Claim { ledger, name: Some(name) }, saved))
+        Ok((NameGuard { ledger, name: Some(name) }, saved))
     }
 
     fn build_write(&self, operation: Operation, name: &str, value: Bytes) -> CheckpointWrite {
@@ -206,7 +206,7 @@ impl Context {
     /// Saves a value, even if this future is dropped.
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
         if let Some(fault) =
-            write.validation_error().or_else(|| self.totals_error_in_test_mode(&write))
+            write.validation_error().or_else(|| self.limit_error_in_test_mode(&write))
         {
             return Err(Failure::final_(fault));
         }
@@ -237,7 +237,7 @@ impl Context {
     }
 
     /// Enforces the limits of a whole job if there is no cluster to do so.
-    fn totals_error_in_test_mode(&self, write: &CheckpointWrite) -> Option<String> {
+    fn limit_error_in_test_mode(&self, write: &CheckpointWrite) -> Option<String> {
         let InputSource::Fixed(_) = self.source() else { return None };
         let state = self.ledger().state();
         let others = state.saved.iter().filter(|(name, _)| **name != *write.name);

@@ -12,10 +12,10 @@ use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
 use crate::client::worker::job_log::JobLog;
 #[cfg(feature = "json")]
-use crate::client::worker::ledger::Ledger;
-use crate::client::worker::scope::Scope;
+use crate::client::worker::ledger::CheckpointCache;
+use crate::client::worker::scope::StepTracker;
 pub use crate::client::worker_protocol::abandoned::Abandoned;
-use crate::client::worker_protocol::{Overtime, Steps};
+use crate::client::worker_protocol::{LeaseDeadlines, StepActivity};
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
@@ -83,7 +83,7 @@ struct SharedState {
     ended: Shared<oneshot::Receiver<()>>,
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
-    scope: Arc<Scope>,
+    scope: Arc<StepTracker>,
     lease: Lease,
     /// How long the attempt may outlive the worker's lease.
     overtime_ms: AtomicU64,
@@ -92,10 +92,10 @@ struct SharedState {
     updates: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
     /// Shared with the [`WeakHandle`], because the log outlives an abandoned handler.
     log: Arc<Mutex<JobLog>>,
-    /// Each [`Execution`] holds a clone.
+    /// Each [`ExecutionGuard`] holds a clone.
     executions: Arc<()>,
     #[cfg(feature = "json")]
-    ledger: Ledger,
+    ledger: CheckpointCache,
 }
 
 impl SharedState {
@@ -105,7 +105,7 @@ impl SharedState {
     }
 
     fn extend_lease(&self, lease_ms: Option<u64>) {
-        if let Some(overtime) = Overtime::new(lease_ms, self.kill_after_ms) {
+        if let Some(overtime) = LeaseDeadlines::new(lease_ms, self.kill_after_ms) {
             self.overtime_ms.fetch_max(clock::ceil_ms(overtime.stop), Ordering::AcqRel);
         }
     }
@@ -144,7 +144,7 @@ pub(crate) struct ContextHandle {
 
 /// Marks the handler itself as running, until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Execution {
+pub(super) struct ExecutionGuard {
     _count: Arc<()>,
     _context: Context,
 }
@@ -210,10 +210,12 @@ impl ContextHandle {
     }
 
     /// Ends the grace period, and returns what the shutdown has to wait for.
-    pub(super) fn stop_accepting_steps(&self) -> Steps {
+    pub(super) fn stop_accepting_steps(&self) -> StepActivity {
         match self.state.scope.close() {
-            Steps::Running if !self.state.details.can_release_between_steps() => Steps::Idle,
-            steps @ (Steps::Unused | Steps::Idle | Steps::Running) => steps,
+            StepActivity::Running if !self.state.details.can_release_between_steps() => {
+                StepActivity::Idle
+            }
+            steps @ (StepActivity::Unused | StepActivity::Idle | StepActivity::Running) => steps,
         }
     }
 }
@@ -238,7 +240,7 @@ impl Context {
             inputs,
             ended: over.shared(),
             abandoned: AtomicU8::new(0),
-            scope: Scope::new(Duration::from_millis(
+            scope: StepTracker::new(Duration::from_millis(
                 kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT),
             )),
             lease,
@@ -248,18 +250,18 @@ impl Context {
             log: Arc::default(),
             executions: Arc::default(),
             #[cfg(feature = "json")]
-            ledger: Ledger::default(),
+            ledger: CheckpointCache::default(),
         });
         state.extend_lease(state.details.lease_ms);
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _ended: sender })
     }
 
-    pub(super) fn scope(&self) -> &Arc<Scope> {
+    pub(super) fn scope(&self) -> &Arc<StepTracker> {
         &self.state.scope
     }
 
-    pub(super) fn execution(&self) -> Execution {
-        Execution { _count: Arc::clone(&self.state.executions), _context: self.clone() }
+    pub(super) fn execution(&self) -> ExecutionGuard {
+        ExecutionGuard { _count: Arc::clone(&self.state.executions), _context: self.clone() }
     }
 
     /// Returns the job's id.
@@ -449,7 +451,7 @@ impl Context {
 
 #[cfg(feature = "json")]
 impl Context {
-    pub(super) fn ledger(&self) -> &Ledger {
+    pub(super) fn ledger(&self) -> &CheckpointCache {
         &self.state.ledger
     }
 

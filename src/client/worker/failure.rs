@@ -83,7 +83,7 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn counts(self) -> Self {
-        Self { next: self.next.with_counts_flag(true).unwrap_or(self.next), ..self }
+        Self { next: self.next.with_counts_as_retry(true).unwrap_or(self.next), ..self }
     }
 
     pub(super) fn with_next(self, next: NextStep) -> Self {

@@ -15,7 +15,7 @@ use crate::client::worker::failure::Failure;
 use crate::client::worker::panic_trace;
 use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
-use crate::client::worker::scope::Caller;
+use crate::client::worker::scope::StepCaller;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::{Body, Verdict, WORKER_SLOTS_MAX};
 use crate::jobs::next_step::NextStep;
@@ -79,7 +79,7 @@ where
             // The thread continues if the attempt is abandoned.
             let _execution = execution;
             let running = context.clone();
-            let _entered = running.scope().enter(Caller::Handler);
+            let _entered = running.scope().enter(StepCaller::Handler);
             if let Err(failure) = check_may_start(&running) {
                 return to_verdict(Err(failure));
             }
@@ -104,19 +104,19 @@ pub(super) fn check_may_start(context: &Context) -> Result<(), Failure> {
 
 /// Keeps a handler's panics from its worker, also those of its destructors and of its error's
 /// `Display`.
-struct Contained<'a> {
+struct PanicBoundary<'a> {
     future: BoxFuture<'static, AttemptResult>,
     context: &'a Context,
 }
 
-impl Contained<'_> {
+impl PanicBoundary<'_> {
     async fn run(mut self) -> AttemptResult {
         let ended = AssertUnwindSafe(&mut self.future).catch_unwind().await;
         ended.unwrap_or_else(|panic| to_verdict(Err(panic_failure(panic.as_ref(), self.context))))
     }
 }
 
-impl Drop for Contained<'_> {
+impl Drop for PanicBoundary<'_> {
     fn drop(&mut self) {
         let future = std::mem::replace(&mut self.future, pending().boxed());
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
@@ -139,7 +139,7 @@ pub(crate) fn run(
             return async move {
                 let handling = async {
                     let future = handler(context.clone(), payload);
-                    Contained { future, context: &context }.run().await
+                    PanicBoundary { future, context: &context }.run().await
                 };
                 let (mut verdict, next) = context.scope().run(handling).await;
                 context.add_log_to(&mut verdict);
@@ -167,7 +167,7 @@ impl Failure {
     /// free, so the worker counts the attempts itself.
     pub(super) fn adapt_to_cluster_level(self, job: &Context) -> Self {
         let Some(ms) =
-            self.next().retry_after_ms().filter(|_| self.next().is_delay_using_attempt())
+            self.next().retry_after_ms().filter(|_| self.next().is_delay_counted_as_retry())
         else {
             return self;
         };

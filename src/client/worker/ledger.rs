@@ -11,7 +11,7 @@ use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 
 /// What an attempt knows about its job's checkpoints.
 #[derive(Debug, Default)]
-pub(super) struct Ledger(Mutex<State>);
+pub(super) struct CheckpointCache(Mutex<State>);
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -28,7 +28,7 @@ pub(super) struct State {
     pub(super) wait_outcomes: BTreeMap<(String, bool), Option<Bytes>>,
 }
 
-impl Ledger {
+impl CheckpointCache {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

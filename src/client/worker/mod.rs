@@ -54,8 +54,8 @@ use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
-    CallTag, DriverAction, Interruption, JobSource, Profile, RunnerKind, StopReason, StopReport,
-    Timing, WorkerProtocol,
+    CallTag, DriverAction, Interruption, JobSource, ProtocolConfig, RunnerKind, StopReason,
+    StopReport, Timing, WorkerProtocol,
 };
 use crate::jobs::job::attempt;
 use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
@@ -317,7 +317,7 @@ impl Worker {
         let worker = self.validate_config_and_get_id()?;
         let logs = Arc::new(LiveLogs::default());
         let output = OutputServer::start(self.client.clone(), worker.clone(), logs.clone());
-        let profile = Profile {
+        let profile = ProtocolConfig {
             worker,
             serves: Serves::Payloads(self.handlers.keys().cloned().collect()),
             tags: Tags::new(self.tags),
@@ -373,14 +373,14 @@ enum Outcome {
     NotStarted,
 }
 
-struct Running {
+struct RunningHandler {
     abort: AbortHandle,
     context: ContextHandle,
     fence: Fence,
     logs: Arc<LiveLogs>,
 }
 
-impl Drop for Running {
+impl Drop for RunningHandler {
     /// Abandons the attempt. This also runs when the whole worker is dropped. Abandoning a finished
     /// attempt is harmless.
     fn drop(&mut self) {
@@ -396,7 +396,7 @@ struct WorkerLoop {
     /// Carries jobs, large outputs and inputs, so that they cannot delay heartbeats.
     bulk_client: Client,
     handlers: Handlers,
-    running: BTreeMap<Fence, Running>,
+    running: BTreeMap<Fence, RunningHandler>,
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
     is_stopping: Arc<AtomicBool>,
@@ -587,8 +587,10 @@ impl WorkerLoop {
         self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
         let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let (ended, is_stopping) = (self.ended.clone(), Arc::clone(&self.is_stopping));
-        self.running
-            .insert(fence, Running { abort, context: hold, fence, logs: Arc::clone(&self.logs) });
+        self.running.insert(
+            fence,
+            RunningHandler { abort, context: hold, fence, logs: Arc::clone(&self.logs) },
+        );
         let attempt = async move {
             let outcome = if is_stopping.load(Ordering::Acquire) {
                 drop(handling);

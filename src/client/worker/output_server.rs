@@ -30,13 +30,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The answers in flight should arrive within this time, which is half of what a leader allows.
 const TRANSFER_MS: usize = 750;
 
-/// The initial and smallest [`Window`]. It takes a quarter of a second at 1 Mbit/s.
+/// The initial and smallest [`SendWindow`]. It takes a quarter of a second at 1 Mbit/s.
 const WINDOW_BYTES_MIN: usize = 32 << 10;
 
-/// A [`Window`] grows to at most this multiple of the bytes that were in flight.
+/// A [`SendWindow`] grows to at most this multiple of the bytes that were in flight.
 const WINDOW_GROWTH: usize = 4;
 
-/// An answer may have this much output even if the [`Window`] is full.
+/// An answer may have this much output even if the [`SendWindow`] is full.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 
 /// The pause after a failed poll doubles from the first of these values to the second.
@@ -135,11 +135,11 @@ struct Reader {
     response_client: Client,
     worker: WorkerId,
     source: Arc<dyn OutputSource>,
-    window: Mutex<Window>,
+    window: Mutex<SendWindow>,
 }
 
 impl Reader {
-    fn window(&self) -> MutexGuard<'_, Window> {
+    fn window(&self) -> MutexGuard<'_, SendWindow> {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -172,7 +172,7 @@ fn truncate(answer: &mut OutputAnswer, bytes: usize) {
 /// Limits the output in flight to what the link carries in time. The leader discards a late answer,
 /// and its reader requests the same bytes again.
 #[derive(Debug, Default)]
-struct Window {
+struct SendWindow {
     bytes: usize,
     in_flight: usize,
 }
@@ -184,7 +184,7 @@ struct Transfer {
     in_flight: usize,
 }
 
-impl Window {
+impl SendWindow {
     fn begin(&mut self, wanted: usize) -> Transfer {
         let room = self.bytes.max(WINDOW_BYTES_MIN).saturating_sub(self.in_flight);
         let bytes = wanted.min(room.max(CHUNK_BYTES_MIN));
@@ -210,7 +210,11 @@ mod tests {
     use crate::wire::output::relay::RESPONSE_BYTES_MAX;
 
     /// Lets the readers read at once, and returns the bytes and milliseconds of their round.
-    fn simulate_round(window: &mut Window, readers: usize, bytes_per_ms: usize) -> (usize, u64) {
+    fn simulate_round(
+        window: &mut SendWindow,
+        readers: usize,
+        bytes_per_ms: usize,
+    ) -> (usize, u64) {
         let transfers: Vec<_> = (0..readers).map(|_| window.begin(RESPONSE_BYTES_MAX)).collect();
         let took_ms = |bytes: usize| 80 + (bytes / bytes_per_ms) as u64;
         let total = window.in_flight;
@@ -222,7 +226,7 @@ mod tests {
 
     #[test]
     fn responses_arrive_in_time_on_a_one_megabit_link() {
-        let mut window = Window::default();
+        let mut window = SendWindow::default();
         for readers in [1, 1, 1, 6, 6, 12, 1, 1] {
             let (_, took_ms) = simulate_round(&mut window, readers, 125);
             assert!((200..1500).contains(&took_ms), "{took_ms} ms for {readers} readers");
@@ -231,7 +235,7 @@ mod tests {
 
     #[test]
     fn chunk_size_adapts_to_link_speed() {
-        let mut window = Window::default();
+        let mut window = SendWindow::default();
         let pieces = [(); 3].map(|()| simulate_round(&mut window, 1, 100_000).0);
         assert_eq!(pieces[2], RESPONSE_BYTES_MAX, "{pieces:?}");
         simulate_round(&mut window, 1, 125);

@@ -10,25 +10,25 @@ use std::time::Duration;
 use crate::client::clock;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::seal::Seal;
-use crate::client::worker_protocol::Steps;
+use crate::client::worker_protocol::StepActivity;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
 
 thread_local! {
     /// The code that this thread is running, and the address of its scope.
-    static CALLER: Cell<Option<(Caller, usize)>> = const { Cell::new(None) };
+    static CALLER: Cell<Option<(StepCaller, usize)>> = const { Cell::new(None) };
 }
 
 /// The code that calls a step. It is unknown in a spawned task or thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(super) enum StepCaller {
     Handler,
     Step,
 }
 
 /// The steps of one attempt, in its handler and in the tasks that the handler spawns.
 #[derive(Debug)]
-pub(super) struct Scope {
+pub(super) struct StepTracker {
     kill_after: Duration,
     state: Mutex<State>,
     seal: Seal,
@@ -51,14 +51,14 @@ struct State {
     /// A step was running when the grace period ended. The handler continues after that step, until
     /// it ends or asks for another step while none is running.
     may_continue: bool,
-    /// Wakes [`Scope::run`] when no step is running.
+    /// Wakes [`StepTracker::run`] when no step is running.
     waker: Option<Waker>,
 }
 
 /// Counts a step or a save as running until this value is dropped.
 #[derive(Debug)]
 pub(super) struct RunningGuard {
-    scope: Arc<Scope>,
+    scope: Arc<StepTracker>,
     is_early: bool,
 }
 
@@ -74,7 +74,7 @@ impl Drop for RunningGuard {
 }
 
 /// Restores [`CALLER`] on drop, also after a panic.
-pub(super) struct CallerGuard(Option<(Caller, usize)>);
+pub(super) struct CallerGuard(Option<(StepCaller, usize)>);
 
 impl Drop for CallerGuard {
     fn drop(&mut self) {
@@ -82,7 +82,7 @@ impl Drop for CallerGuard {
     }
 }
 
-impl Scope {
+impl StepTracker {
     pub(super) fn new(kill_after: Duration) -> Arc<Self> {
         Arc::new(Self { kill_after, state: Mutex::default(), seal: Seal::default() })
     }
@@ -97,7 +97,7 @@ impl Scope {
         &self,
         handler: impl Future<Output = (Verdict, NextStep)>,
     ) -> (Verdict, NextStep) {
-        let result = self.run_attributed_to(Caller::Handler, handler).await;
+        let result = self.run_attributed_to(StepCaller::Handler, handler).await;
         if self.state().is_incomplete {
             // The handler has given up on a step that was held back. The worker will abandon it.
             self.state().may_continue = false;
@@ -129,7 +129,7 @@ impl Scope {
     /// Attributes the steps that `code` calls to `caller`.
     pub(super) async fn run_attributed_to<T>(
         &self,
-        caller: Caller,
+        caller: StepCaller,
         code: impl Future<Output = T>,
     ) -> T {
         let mut code = pin!(code);
@@ -140,27 +140,27 @@ impl Scope {
         .await
     }
 
-    /// Like [`Scope::run_attributed_to`], for code that blocks.
-    pub(super) fn enter(&self, caller: Caller) -> CallerGuard {
+    /// Like [`StepTracker::run_attributed_to`], for code that blocks.
+    pub(super) fn enter(&self, caller: StepCaller) -> CallerGuard {
         CallerGuard(CALLER.replace(Some((caller, self.address()))))
     }
 
     /// Lets only nested steps start from now on, and returns what the steps are doing.
-    pub(super) fn close(&self) -> Steps {
+    pub(super) fn close(&self) -> StepActivity {
         let mut state = self.state();
         state.is_closed = true;
         state.may_continue |= state.running_early > 0 && !state.is_incomplete;
         if state.running > 0 || state.may_continue {
-            Steps::Running
+            StepActivity::Running
         } else if state.has_steps {
-            Steps::Idle
+            StepActivity::Idle
         } else {
-            Steps::Unused
+            StepActivity::Unused
         }
     }
 
     pub(super) fn is_inside_step(&self) -> bool {
-        CALLER.get() == Some((Caller::Step, self.address()))
+        CALLER.get() == Some((StepCaller::Step, self.address()))
     }
 
     pub(super) fn has_returned(&self) -> bool {
@@ -176,7 +176,7 @@ impl Scope {
     pub(super) fn begin_step(self: &Arc<Self>) -> Option<RunningGuard> {
         let mut state = self.state();
         let may_be_nested = match CALLER.get().filter(|(_, scope)| *scope == self.address()) {
-            Some((caller, _)) => caller == Caller::Step,
+            Some((caller, _)) => caller == StepCaller::Step,
             // A step may be waiting for this task. Only early steps count, or else overlapping
             // parallel steps would admit each other forever.
             None => state.running_early > 0,
@@ -211,33 +211,33 @@ impl Scope {
 mod tests {
     use super::*;
 
-    fn scope() -> Arc<Scope> {
-        let scope = Scope::new(Duration::from_secs(5));
+    fn scope() -> Arc<StepTracker> {
+        let scope = StepTracker::new(Duration::from_secs(5));
         scope.mark_has_steps();
         scope
     }
 
     #[test]
-    fn closing_scope_is_idle_once_the_handler_requests_its_next_step() {
+    fn stopping_handler_counts_as_idle_once_it_requests_its_next_step() {
         let scope = scope();
-        let _entered = scope.enter(Caller::Handler);
+        let _entered = scope.enter(StepCaller::Handler);
         let step = scope.begin_step().unwrap();
-        assert_eq!(scope.close(), Steps::Running);
+        assert_eq!(scope.close(), StepActivity::Running);
         assert!(scope.begin_step().is_none());
         drop(step);
         drop(scope.begin_save());
-        assert_eq!(scope.close(), Steps::Running);
+        assert_eq!(scope.close(), StepActivity::Running);
         assert!(scope.begin_step().is_none());
-        assert_eq!(scope.close(), Steps::Idle);
+        assert_eq!(scope.close(), StepActivity::Idle);
     }
 
     #[test]
-    fn closing_scope_without_a_step_waits_only_for_a_save() {
+    fn stopping_handler_without_a_step_waits_only_for_a_checkpoint_save() {
         let scope = scope();
         drop(scope.begin_step());
         let save = scope.begin_save();
-        assert_eq!(scope.close(), Steps::Running);
+        assert_eq!(scope.close(), StepActivity::Running);
         drop(save);
-        assert_eq!(scope.close(), Steps::Idle);
+        assert_eq!(scope.close(), StepActivity::Idle);
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
-    AttemptState, DriverAction, Interruption, RunnerKind, RunningAttempt, Steps, WorkerProtocol,
+    AttemptState, DriverAction, Interruption, RunnerKind, RunningAttempt, StepActivity,
+    WorkerProtocol,
 };
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::Verdict;
@@ -193,7 +194,7 @@ impl WorkerProtocol {
         if let Some(at) = self.session.waiting.iter().position(|it| it.assignment.fence == fence)
             && let Some(waiting) = self.session.waiting.remove(at)
         {
-            self.give_back_waiting_job(&waiting.assignment, "the cluster took it from its worker");
+            self.release_waiting_job(&waiting.assignment, "the cluster took it from its worker");
         }
         match why {
             Abandoned::Cancelled => self.abandon(fence, Interruption::Cancelled, None),
@@ -267,7 +268,7 @@ impl WorkerProtocol {
         {
             return;
         }
-        if let Some(attempt) = stopped.filter(|it| it.steps != Steps::Unused) {
+        if let Some(attempt) = stopped.filter(|it| it.steps != StepActivity::Unused) {
             let kill_at = now.after(attempt.kill_after().max(STOP_MARGIN));
             return self.abandon(fence, why, Some(kill_at));
         }

@@ -8,7 +8,7 @@ use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::attempt_ends::StoppingAttempt;
 use crate::client::worker_protocol::{
-    AttemptState, DriverAction, Interruption, Overtime, WorkerProtocol,
+    AttemptState, DriverAction, Interruption, LeaseDeadlines, WorkerProtocol,
 };
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease};
 use crate::types::{Fence, JobId};
@@ -16,8 +16,8 @@ use crate::wire::message::Withdrawn;
 
 impl AttemptState {
     /// Returns `None` unless the attempt is leased.
-    pub(super) fn overtime(&self) -> Option<Overtime> {
-        Overtime::new(self.lease_ms, self.kill_after_ms)
+    pub(super) fn overtime(&self) -> Option<LeaseDeadlines> {
+        LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
     }
 }
 
@@ -38,7 +38,7 @@ impl WorkerProtocol {
     }
 
     /// Returns the leased attempts that their leases still have to stop, with their overtime.
-    fn leased_attempts(&self) -> impl Iterator<Item = (Fence, Overtime)> {
+    fn leased_attempts(&self) -> impl Iterator<Item = (Fence, LeaseDeadlines)> {
         let running = self.running.iter().map(|(fence, it)| (*fence, &it.attempt));
         let ending = self.stopping.iter().filter(|(_, it)| it.kill_at.is_none());
         let all = running.chain(ending.map(|(fence, it)| (*fence, &it.attempt)));
@@ -75,7 +75,7 @@ impl WorkerProtocol {
 
     /// Returns whether the cluster may be waiting for a leased attempt or for its report.
     pub(super) fn has_unsettled_leased_attempt(&self) -> bool {
-        let is_valid = |it: &Overtime| self.stepped_at < self.lease_end.after(it.kill);
+        let is_valid = |it: &LeaseDeadlines| self.stepped_at < self.lease_end.after(it.kill);
         self.is_leased_attempt_running() || self.leased_reports.values().any(is_valid)
     }
 
@@ -100,7 +100,7 @@ impl WorkerProtocol {
 
     /// Stops the kept attempts that a registration did not adopt. Call this before the registration
     /// renews the lease.
-    pub(super) fn stop_unadopted(&mut self, withdrawn: Vec<Withdrawn>, now: Moment) {
+    pub(super) fn stop_withdrawn_attempts(&mut self, withdrawn: Vec<Withdrawn>, now: Moment) {
         self.supports_leases = true;
         for Withdrawn { fence, status } in withdrawn {
             let why = Abandoned::from_status(status);

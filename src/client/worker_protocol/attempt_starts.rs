@@ -81,7 +81,7 @@ impl WorkerProtocol {
         if self.profile.source == JobSource::LongPoll || self.session.waiting.len() < self.slots() {
             self.session.waiting.push_back(WaitingAttempt { assignment, returns_at: None });
         } else {
-            self.give_back_waiting_job(&assignment, "its worker had no free slot");
+            self.release_waiting_job(&assignment, "its worker had no free slot");
         }
     }
 
@@ -93,7 +93,7 @@ impl WorkerProtocol {
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
     pub(super) fn start_waiting_jobs(&mut self, now: Moment) {
         if self.rejects_jobs() {
-            return self.give_back_all_waiting_jobs("its worker was not accepting jobs");
+            return self.release_all_waiting_jobs("its worker was not accepting jobs");
         }
         if self.lease_deadline().is_none() {
             return;
@@ -154,9 +154,9 @@ impl WorkerProtocol {
         self.actions.push(DriverAction::Start(assignment));
     }
 
-    pub(super) fn give_back_all_waiting_jobs(&mut self, why: &str) {
+    pub(super) fn release_all_waiting_jobs(&mut self, why: &str) {
         for waiting in std::mem::take(&mut self.session.waiting) {
-            self.give_back_waiting_job(&waiting.assignment, why);
+            self.release_waiting_job(&waiting.assignment, why);
         }
     }
 

@@ -138,7 +138,7 @@ impl WorkerProtocol {
                 log::info!("worker {} is registered as {}", self.profile.worker, self.incarnation);
                 self.expire_leases(now);
                 if let Reply::ProcessRegistered { withdrawn } = reply {
-                    self.stop_unadopted(withdrawn, now);
+                    self.stop_withdrawn_attempts(withdrawn, now);
                 } else {
                     self.stop_kept_attempts(now);
                 }
@@ -342,7 +342,11 @@ impl WorkerProtocol {
     /// cause the crash, so that they do not lose an attempt.
     pub(super) fn end_crashed_incarnation(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
-        if *has_crashed && *known_draining && released.is_empty() && !self.has_pending_returns() {
+        if *has_crashed
+            && *known_draining
+            && released.is_empty()
+            && !self.has_pending_requeue_reports()
+        {
             assert!(self.running.is_empty(), "jobs are running after their guard died");
             self.advance_to_next_incarnation(None);
             // Only a registration ends leased attempts at once, so even a stopping worker sends it.
@@ -353,7 +357,7 @@ impl WorkerProtocol {
     }
 
     pub(super) fn advance_to_next_incarnation(&mut self, named: Option<Incarnation>) {
-        self.give_back_all_waiting_jobs("its worker lost contact with the leader");
+        self.release_all_waiting_jobs("its worker lost contact with the leader");
         self.incarnation = self.incarnation.next(named, self.rng.u64(..));
         self.session = Session::default();
     }

@@ -45,8 +45,8 @@ use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::message::{Code, Reply, Request};
 
 pub(crate) use interruption::Interruption;
-pub(crate) use overtime::Overtime;
-pub(crate) use steps::Steps;
+pub(crate) use overtime::LeaseDeadlines;
+pub(crate) use steps::StepActivity;
 
 /// Timeout before a report or release is resent. A leader always responds sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
@@ -90,7 +90,7 @@ pub(crate) enum RunnerKind {
 
 /// A worker's configuration, fixed for the life of its process.
 #[derive(Clone, Debug)]
-pub(crate) struct Profile {
+pub(crate) struct ProtocolConfig {
     pub(crate) worker: WorkerId,
     pub(crate) serves: Serves,
     pub(crate) tags: Tags,
@@ -173,7 +173,7 @@ struct AttemptState {
     lease_ms: Option<u64>,
     kill_after_ms: Option<u64>,
     is_at_most_once: bool,
-    steps: Steps,
+    steps: StepActivity,
     /// What the attempt has used, once it has stopped.
     usage: Usage,
 }
@@ -186,7 +186,7 @@ impl AttemptState {
             lease_ms: assignment.details.lease_ms,
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             is_at_most_once: assignment.details.at_most_once,
-            steps: Steps::Unused,
+            steps: StepActivity::Unused,
             usage: Usage::default(),
         }
     }
@@ -275,7 +275,7 @@ struct Shutdown {
 /// - A job has at most one attempt in `running` and `ending`.
 #[derive(Debug)]
 pub(crate) struct WorkerProtocol {
-    profile: Profile,
+    profile: ProtocolConfig,
     rng: fastrand::Rng,
     incarnation: Incarnation,
     session: Session,
@@ -314,7 +314,7 @@ pub(crate) struct WorkerProtocol {
     /// Reports of interrupted and unstarted attempts that must not be sent yet.
     returns: VecDeque<AttemptReport>,
     /// The leased attempts whose reports are unacknowledged.
-    leased_reports: BTreeMap<Fence, Overtime>,
+    leased_reports: BTreeMap<Fence, LeaseDeadlines>,
     /// The results that are currently being reported.
     reports_in_flight: Vec<AttemptReport>,
     report_backoff: Backoff,
@@ -331,7 +331,7 @@ pub(crate) struct WorkerProtocol {
 }
 
 impl WorkerProtocol {
-    pub(crate) fn new(profile: Profile, first: Incarnation, seed: u64) -> Self {
+    pub(crate) fn new(profile: ProtocolConfig, first: Incarnation, seed: u64) -> Self {
         Self {
             profile,
             rng: fastrand::Rng::with_seed(seed),
@@ -384,7 +384,7 @@ impl WorkerProtocol {
             self.start_waiting_jobs(now);
             self.end_crashed_incarnation();
             self.send_progress(now);
-            self.move_job_returns_to_outbox(now);
+            self.enqueue_requeue_reports(now);
             self.send_reports(now);
             self.stop_if_drained(now);
             match self.stop {

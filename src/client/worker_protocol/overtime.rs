@@ -8,14 +8,14 @@ use crate::jobs::lease::{LEASE_MS_MIN, stop_and_kill_offsets_ms};
 /// When a leased attempt must stop, counted from the end of its worker's own lease. One renewal of
 /// the worker's lease thus renews every attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overtime {
+pub(crate) struct LeaseDeadlines {
     /// A command gets `SIGTERM`, and a handler is abandoned.
     pub(crate) stop: Duration,
     /// A command gets `SIGKILL`.
     pub(crate) kill: Duration,
 }
 
-impl Overtime {
+impl LeaseDeadlines {
     /// Returns `None` for an ordinary attempt.
     pub(crate) fn new(lease_ms: Option<u64>, kill_after_ms: Option<u64>) -> Option<Self> {
         let lease_ms = lease_ms.filter(|ms| *ms > LEASE_MS_MIN)?;

@@ -19,13 +19,13 @@ impl WorkerProtocol {
     pub(crate) fn on_not_started(&mut self, fence: Fence, why: &str) {
         self.abandoned += u64::from(self.running.contains_key(&fence));
         if let Some(attempt) = self.remove(fence) {
-            self.give_back_unstarted_job(fence, &attempt, why);
+            self.release_unstarted_job(fence, &attempt, why);
         }
     }
 
     /// Returns a job that was waiting for a slot.
-    pub(super) fn give_back_waiting_job(&mut self, assignment: &Attempt, why: &str) {
-        self.give_back_unstarted_job(
+    pub(super) fn release_waiting_job(&mut self, assignment: &Attempt, why: &str) {
+        self.release_unstarted_job(
             assignment.fence,
             &AttemptState::new(assignment, self.incarnation),
             why,
@@ -34,7 +34,7 @@ impl WorkerProtocol {
 
     /// Returns a job that never started. A release is enough for an ordinary job. It would fail an
     /// at-most-once job, and would not reach a leased attempt whose incarnation has ended.
-    pub(super) fn give_back_unstarted_job(
+    pub(super) fn release_unstarted_job(
         &mut self,
         fence: Fence,
         attempt: &AttemptState,
@@ -60,7 +60,7 @@ impl WorkerProtocol {
     /// Returns whether the worker may return jobs now. A worker that starts no jobs first waits
     /// until the leader knows that. Otherwise the leader would keep reassigning the same jobs to
     /// this worker.
-    fn may_return_jobs(&self) -> bool {
+    fn may_release_jobs(&self) -> bool {
         self.is_registered() && (self.session.known_draining || !self.rejects_jobs())
     }
 
@@ -69,12 +69,12 @@ impl WorkerProtocol {
     /// Between incarnations, they wait for the registration that keeps them, because the leader
     /// could assign their jobs to the incarnation that the worker has given up. A stopping worker
     /// does not wait, because it may never register again.
-    pub(super) fn move_job_returns_to_outbox(&mut self, now: Moment) {
+    pub(super) fn enqueue_requeue_reports(&mut self, now: Moment) {
         let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
             stop.is_deregistration_due(now)
                 || !(self.is_registered() || self.session.register_backoff.in_flight)
         });
-        if self.may_return_jobs() || is_last_chance {
+        if self.may_release_jobs() || is_last_chance {
             self.outbox.append(&mut self.returns);
         }
     }
@@ -82,7 +82,7 @@ impl WorkerProtocol {
     /// Releases jobs that have no report.
     pub(super) fn send_pending_job_releases(&mut self, now: Moment) {
         let is_needed = !self.session.released.is_empty() && !self.deregister_backoff.in_flight;
-        if !self.may_return_jobs() || !is_needed || !self.session.release_backoff.try_begin(now) {
+        if !self.may_release_jobs() || !is_needed || !self.session.release_backoff.try_begin(now) {
             return;
         }
         let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();

@@ -27,7 +27,7 @@ impl WorkerProtocol {
     }
 
     /// Returns whether a report that returns a job is unacknowledged.
-    pub(super) fn has_pending_returns(&self) -> bool {
+    pub(super) fn has_pending_requeue_reports(&self) -> bool {
         self.pending_reports().any(is_requeue)
     }
 

@@ -11,7 +11,7 @@ const STEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What a handler's steps are doing after the grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Steps {
+pub(crate) enum StepActivity {
     Unused,
     /// The handler is abandoned, and then has its `kill_after` to clean up.
     Idle,
@@ -25,7 +25,7 @@ impl WorkerProtocol {
     }
 
     /// Once the grace period is over, call this before each [`WorkerProtocol::step`].
-    pub(crate) fn record_steps(&mut self, fence: Fence, steps: Steps) {
+    pub(crate) fn record_steps(&mut self, fence: Fence, steps: StepActivity) {
         self.running.entry(fence).and_modify(|running| running.attempt.steps = steps);
     }
 
@@ -41,7 +41,7 @@ impl WorkerProtocol {
 
     /// Returns when a shutdown stops waiting for a handler's running steps.
     pub(super) fn running_steps_wait_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
-        let stop = self.stop.as_ref().filter(|_| attempt.steps == Steps::Running)?;
+        let stop = self.stop.as_ref().filter(|_| attempt.steps == StepActivity::Running)?;
         Some(stop.grace_end.after(STEP_WAIT_MAX.min(attempt.kill_after() / 2)))
     }
 }

@@ -3,18 +3,22 @@
 use crate::cli;
 use crate::cli::logs::{LogsArgs, LogsOptions};
 use crate::cli::progress_and_result::{ResultArgs, ResultOptions, execute_result};
-use crate::cli::support::added_args::Added;
+use crate::cli::support::added_args::ExtraArgs;
 use crate::cli::support::exit::Outcome;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::cli::worker::WorkerArgs;
 
 pub fn logs(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
-    cli::logs::execute(&LogsOptions { args: args.clone(), added: Added::default() }, session, out)
+    cli::logs::execute(
+        &LogsOptions { args: args.clone(), added: ExtraArgs::default() },
+        session,
+        out,
+    )
 }
 
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
-    execute_result(&ResultOptions { args: args.clone(), added: Added::default() }, session, out)
+    execute_result(&ResultOptions { args: args.clone(), added: ExtraArgs::default() }, session, out)
 }
 
 pub fn worker(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -89,7 +93,7 @@ pub(crate) mod queues {
 pub(crate) mod cron {
     use clap::{Args, Subcommand};
 
-    use super::{Added, Out, Outcome, Session};
+    use super::{ExtraArgs, Out, Outcome, Session};
     use crate::cli::cron::import::{ApplyOptions, FileArgs, ImportOptions};
     use crate::cli::cron::{AddArgs, CronCommand, NameArgs, TriggerArgs, execute};
 
@@ -149,7 +153,7 @@ pub(crate) mod cron {
         }
 
         fn to_current(&self) -> CronCommand {
-            let import = |args| ImportOptions { args, added: Added::default() };
+            let import = |args| ImportOptions { args, added: ExtraArgs::default() };
             match self.verb.clone() {
                 CronVerb::Add(args) => CronCommand::Add(args),
                 CronVerb::Import(args) => CronCommand::Import(import(args)),

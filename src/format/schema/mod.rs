@@ -5,5 +5,5 @@ mod transforms;
 mod values;
 
 pub(crate) use options::{CronJob, add_lease_keys, job_options};
-pub(crate) use transforms::{OmitNull, Portable, mark_keys_nullable, merge_variants};
+pub(crate) use transforms::{OmitNull, StripRustDetails, mark_keys_nullable, merge_variants};
 pub(crate) use values::{Amounts, Base64, Duration, LeaseText, OneOrMany, Pairs};

@@ -9,9 +9,9 @@ const KEEP_NULL: &str = "x-keep-null";
 
 /// Removes the traces of Rust from a schema and its subschemas.
 #[derive(Clone)]
-pub(crate) struct Portable;
+pub(crate) struct StripRustDetails;
 
-impl Transform for Portable {
+impl Transform for StripRustDetails {
     fn transform(&mut self, schema: &mut Schema) {
         // A generator treats a key with a default as required, or sends the default itself.
         schema.remove("default");

@@ -42,7 +42,7 @@ impl ReadInputs {
     /// Creates a request for the page past the last input, which has only the number of purged
     /// inputs.
     #[cfg(feature = "server")]
-    pub(crate) fn for_purged_count(id: JobId) -> Self {
+    pub(crate) fn purged_count_request(id: JobId) -> Self {
         Self { cursor: Some(u64::MAX), partial: true, ..Self::new(id, None) }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) enum Cause {
 }
 
 /// The first row that includes the error applies.
-const RULES: [(phrases::Errors, Cause); 9] = [
+const RULES: [(phrases::ErrorPatterns, Cause); 9] = [
     (MEMORY_ERRORS, Cause::OutOfMemory),
     (TIMEOUT_ERRORS, Cause::Timeout),
     (SIGNAL_ERRORS, Cause::Signal),

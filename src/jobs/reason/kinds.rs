@@ -66,11 +66,11 @@ macro_rules! reasons {
             fn from_known_keys(keys: ReasonKeys) -> Option<Self> {
                 Some(match keys.reason.as_str() {
                     $($name => Self::$computed $({
-                        $($key: Value::of(keys.$key $(.or(Some($default)))?)?),*
+                        $($key: FromReasonKey::of(keys.$key $(.or(Some($default)))?)?),*
                     })?,)*
                     $($worded_name => Self::$worded {
                         text: keys.text,
-                        $($worded_key: Value::of(keys.$worded_key)?),*
+                        $($worded_key: FromReasonKey::of(keys.$worded_key)?),*
                     },)*
                     _ => return None,
                 })
@@ -223,17 +223,17 @@ reasons! {
 
 /// A value of a reason whose key has the type `T`. The key is required unless the value is an
 /// `Option`.
-trait Value<T>: Sized {
+trait FromReasonKey<T>: Sized {
     fn of(key: Option<T>) -> Option<Self>;
 }
 
-impl<T> Value<T> for T {
+impl<T> FromReasonKey<T> for T {
     fn of(key: Option<T>) -> Option<Self> {
         key
     }
 }
 
-impl<T> Value<T> for Option<T> {
+impl<T> FromReasonKey<T> for Option<T> {
     fn of(key: Self) -> Option<Self> {
         Some(key)
     }

@@ -84,7 +84,7 @@ impl JobTokens {
         let hash = Sha256::new().chain_update(self.key).chain_update(job.0);
         let hash = hash.chain_update(fence.0.to_be_bytes()).finalize();
         let mac = hash.iter().take(16).fold(0, |mac, byte| mac << 8 | u128::from(*byte));
-        token_format::from_numbers(ID, [u128::from_be_bytes(job.0), mac])
+        token_format::encode_token(ID, [u128::from_be_bytes(job.0), mac])
     }
 
     pub(in crate::net) fn verify(&self, token: &Secret, attempt: AttemptId) -> bool {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn attempt_pass_identifies_the_attempt_and_grants_no_queue() {
+    fn job_token_permissions_name_the_attempt_and_grant_no_queue() {
         let attempt = AttemptId { job: JobId([7; 16]), fence: Fence(u64::MAX) };
         assert_eq!(AttemptId::from_pass(&attempt.to_pass()), Some(attempt));
         assert!(!attempt.to_pass().is_for(&QueueName::default()));

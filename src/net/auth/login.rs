@@ -146,7 +146,7 @@ pub(crate) async fn check_job_token_can_read(
     let are_inputs = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
         ids.iter().all(|id| {
             let jobs = machine.job(*id).zip(machine.job(attempt.job));
-            jobs.is_some_and(|(job, reader)| machine.is_read_by(job, reader))
+            jobs.is_some_and(|(job, reader)| machine.is_input_of(job, reader))
         })
     });
     if are_inputs.await? { Ok(()) } else { Err(job_token_scope_error()) }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 
-use crate::net::stalls::{Arrivals, Epoch};
+use crate::net::stalls::{InputEpochTracker, StallEpoch};
 use crate::transport::stream::Stream;
 
 /// Maximum bytes per read.
@@ -27,25 +27,25 @@ type BoxSleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What a connection's socket and its request handler know about the current request.
 #[derive(Clone, Debug)]
-pub(super) struct Exchange(Arc<Mutex<Progress>>);
+pub(super) struct RequestTracker(Arc<Mutex<Progress>>);
 
 #[derive(Debug)]
 struct Progress {
     /// The epoch of the latest input.
-    epoch: Epoch,
+    epoch: StallEpoch,
     /// Whether input has arrived since the last response.
     has_input: bool,
     /// Whether a request is waiting for its response.
     is_responding: bool,
 }
 
-impl Exchange {
+impl RequestTracker {
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the head of a request is complete, and returns the request's epoch.
-    pub(super) fn begin_request(&self) -> Epoch {
+    pub(super) fn begin_request(&self) -> StallEpoch {
         let mut progress = self.progress();
         progress.is_responding = true;
         progress.epoch
@@ -67,8 +67,8 @@ pub(in crate::net) struct Socket {
     write_timeout: Duration,
     /// Set while a write is blocked.
     write_deadline: Option<BoxSleep>,
-    arrivals: Arrivals,
-    exchange: Exchange,
+    arrivals: InputEpochTracker,
+    exchange: RequestTracker,
     /// Set once the other end has closed its side.
     close_deadline: Option<BoxSleep>,
 }
@@ -78,7 +78,7 @@ impl Socket {
     pub(super) fn new(
         stream: Stream,
         received: Vec<u8>,
-        epoch: Epoch,
+        epoch: StallEpoch,
         write_timeout: Duration,
     ) -> Self {
         let progress = Progress { epoch, has_input: true, is_responding: false };
@@ -87,13 +87,13 @@ impl Socket {
             received: received.into(),
             write_timeout,
             write_deadline: None,
-            arrivals: Arrivals::from_epoch(epoch),
-            exchange: Exchange(Arc::new(Mutex::new(progress))),
+            arrivals: InputEpochTracker::from_epoch(epoch),
+            exchange: RequestTracker(Arc::new(Mutex::new(progress))),
             close_deadline: None,
         }
     }
 
-    pub(super) fn exchange(&self) -> Exchange {
+    pub(super) fn exchange(&self) -> RequestTracker {
         self.exchange.clone()
     }
 

@@ -32,7 +32,7 @@ use crate::net::http::hyper_io::{Clock, Socket};
 use crate::net::http::messages::{Admitted, Request, Response, text, while_admitted};
 use crate::net::metrics::on_scrape;
 use crate::net::shared::{Ctx, Patience, Shared};
-use crate::net::stalls::Epoch;
+use crate::net::stalls::StallEpoch;
 use crate::phrases::NOT_READY;
 use crate::transport::stream::Stream;
 use crate::types::TICK_MS;
@@ -80,14 +80,14 @@ pub async fn serve(
     received: Vec<u8>,
     is_reserved: bool,
 ) {
-    serve_from_epoch(ctx, stream, Epoch::current(), caller, received, is_reserved).await;
+    serve_from_epoch(ctx, stream, StallEpoch::current(), caller, received, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
 pub(super) async fn serve_from_epoch(
     ctx: &Arc<Ctx>,
     stream: Stream,
-    since: Epoch,
+    since: StallEpoch,
     caller: Caller,
     received: Vec<u8>,
     is_reserved: bool,

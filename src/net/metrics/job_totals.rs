@@ -1,7 +1,7 @@
 //! The metrics of finished jobs and attempts, by queue and task.
 
 use crate::collections;
-use crate::net::metrics::prometheus::{Page, escape};
+use crate::net::metrics::prometheus::{MetricsWriter, escape};
 use crate::replica::task_totals::{BUCKETS_MS, TaskTotals, TotalSeries, Totals};
 use crate::types::Ticks;
 
@@ -17,7 +17,7 @@ pub(super) fn render(
     all: &TaskTotals,
     scraped_at: Option<Ticks>,
     shows_tasks: bool,
-    page: &mut Page,
+    page: &mut MetricsWriter,
 ) {
     let labels = |queue: &str, task: &str| format!("queue=\"{queue}\",task=\"{}\"", escape(task));
     let row = |series: &TotalSeries| {

@@ -9,7 +9,7 @@ mod values;
 use std::time::Duration;
 
 use crate::jobs::job::Status;
-use crate::net::metrics::prometheus::Page;
+use crate::net::metrics::prometheus::MetricsWriter;
 pub use crate::net::metrics::values::{BUCKETS_MICROS, Histogram, Number};
 use crate::queue::machine::Machine;
 use crate::raft::core::{Raft, Role};
@@ -26,7 +26,7 @@ macro_rules! metrics {
         }
 
         impl Metrics {
-            fn render_scalar_metrics(&self, page: &mut Page) {
+            fn render_scalar_metrics(&self, page: &mut MetricsWriter) {
                 $(page.$kind($name, $help, &self.$field);)*
             }
         }
@@ -206,7 +206,7 @@ impl Metrics {
     /// Returns the metrics as Prometheus text. A `scrape` resets the recent maxima.
     #[must_use]
     pub fn render(&self, scrape: bool) -> String {
-        let mut page = Page::default();
+        let mut page = MetricsWriter::default();
         self.render_scalar_metrics(&mut page);
         let reasons = [
             ("full", &self.connections_refused),

@@ -8,7 +8,7 @@ use async_std::future::timeout;
 use crate::collections::{self, CollectExt};
 use crate::jobs::cron::CronView;
 use crate::net::metrics::job_totals;
-use crate::net::metrics::prometheus::Page;
+use crate::net::metrics::prometheus::MetricsWriter;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::queue::job::Job;
@@ -38,7 +38,7 @@ pub(in crate::net) struct Scraper {
 
 pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let view = ctx.shared.view.load();
-    let mut page = Page::default();
+    let mut page = MetricsWriter::default();
     page.write_bool_gauge(
         "ready",
         "1 if /readyz reports that this node is ready, otherwise 0.",
@@ -85,7 +85,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     }
     let now = (ctx.shared.wall)();
     let looked = replica_queries::run_with_permit(&ctx.images.lists, move || {
-        let mut page = Page::default();
+        let mut page = MetricsWriter::default();
         render_members(&look.cluster, &mut page);
         render_queues(&look.machine, now, &mut page);
         render_crons(&look.machine, &mut page);
@@ -98,7 +98,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.
-fn render_certificates(expiry: Option<Expiry>, page: &mut Page) {
+fn render_certificates(expiry: Option<Expiry>, page: &mut MetricsWriter) {
     let ca = expiry.and_then(|expiry| expiry.ca);
     let mut gauge = |name, help, seconds: Option<i64>| {
         page.write_u64_gauge(
@@ -120,7 +120,7 @@ fn render_certificates(expiry: Option<Expiry>, page: &mut Page) {
     gauge("ca_lifetime_seconds", "Total lifetime of the CA.", ca.map(Validity::lifetime_seconds));
 }
 
-fn render_findings(findings: &[Finding], page: &mut Page) {
+fn render_findings(findings: &[Finding], page: &mut MetricsWriter) {
     let problems = findings.iter().filter(|it| it.is_problem).count();
     page.write_usize_gauge("problems", "Findings that impair work or fault tolerance.", problems);
     let labels = findings.iter().map(|it| {
@@ -134,7 +134,7 @@ fn render_findings(findings: &[Finding], page: &mut Page) {
     );
 }
 
-fn render_members(status: &ClusterStatus, page: &mut Page) {
+fn render_members(status: &ClusterStatus, page: &mut MetricsWriter) {
     let nodes = || status.nodes.iter();
     let alive = nodes().map(|node| (node.id, u64::from(node.is_alive)));
     page.gauges("member_alive", "1 if the leader can reach this member.", "member", alive);
@@ -161,7 +161,7 @@ fn digests_differ<'a>(digests: impl Iterator<Item = &'a str>) -> bool {
     digests.filter(|digest| !digest.is_empty()).collect_set().len() > 1
 }
 
-fn render_queues(machine: &Machine, now: Millis, page: &mut Page) {
+fn render_queues(machine: &Machine, now: Millis, page: &mut MetricsWriter) {
     let waited = |job: &Job| now.0.saturating_sub(waiting_since_ms(machine, job)) / 1000;
     let mut rows = Vec::new();
     for (name, queue) in machine.queues() {
@@ -177,7 +177,7 @@ fn render_queues(machine: &Machine, now: Millis, page: &mut Page) {
     page.gauges("queue_wait_seconds", help, "queue", waits);
 }
 
-fn render_crons(machine: &Machine, page: &mut Page) {
+fn render_crons(machine: &Machine, page: &mut MetricsWriter) {
     let crons: Vec<CronView> =
         machine.crons().after(None).map(|it| machine.cron_view(it, false)).collect();
     let mut highest = |name, help, value: fn(&CronView) -> u64| {

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use crate::net::metrics::values::{BUCKETS_MICROS, Histogram, Number};
 
 #[derive(Debug, Default)]
-pub(in crate::net) struct Page {
+pub(in crate::net) struct MetricsWriter {
     pub(in crate::net) text: String,
 }
 
-impl Page {
+impl MetricsWriter {
     /// Writing to a `String` cannot fail, so the result is dropped here.
     pub(super) fn line(&mut self, line: std::fmt::Arguments<'_>) {
         let written = self.text.write_fmt(line);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::collections::CollectExt;
 use crate::net::metrics::Number;
-use crate::net::metrics::prometheus::Page;
+use crate::net::metrics::prometheus::MetricsWriter;
 use crate::types::{NodeId, TICK_MS, Ticks};
 
 /// How long a peer's damage report is valid. The peer resends the report three times in this
@@ -50,7 +50,7 @@ impl StorageStatus {
         peers.keys().copied().collect_set()
     }
 
-    pub(in crate::net) fn render(&self, page: &mut Page) {
+    pub(in crate::net) fn render(&self, page: &mut MetricsWriter) {
         page.write_u64_gauge(
             "memory_snapshot_index",
             "Index of the newest snapshot in memory. Its file may be written later.",

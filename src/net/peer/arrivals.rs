@@ -18,7 +18,7 @@ pub(in crate::net) enum Source {
 
 /// The counts of all connections that are waiting for more bytes.
 #[derive(Clone, Debug, Default)]
-pub(in crate::net) struct Arrivals(Arc<Mutex<BTreeMap<Source, Count>>>);
+pub(in crate::net) struct PartialReads(Arc<Mutex<BTreeMap<Source, Count>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Count {
@@ -26,7 +26,7 @@ struct Count {
     changed_at: Ticks,
 }
 
-impl Arrivals {
+impl PartialReads {
     pub(in crate::net) fn counter(&self, source: Source) -> Counter {
         Counter { arrivals: self.clone(), source, bytes: None }
     }
@@ -53,7 +53,7 @@ impl Arrivals {
 /// One connection's count, which ends when the counter is dropped.
 #[derive(Debug)]
 pub(in crate::net) struct Counter {
-    arrivals: Arrivals,
+    arrivals: PartialReads,
     source: Source,
     bytes: Option<u64>,
 }

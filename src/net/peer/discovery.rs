@@ -141,7 +141,7 @@ mod tests {
     /// The peer proves that a cluster existed even if it has lost its log, or if its last entries
     /// are not known to be committed.
     #[test]
-    fn recorded_directory_or_healing_implies_an_existing_cluster() {
+    fn peer_that_heals_or_knew_an_earlier_directory_proves_a_cluster_exists() {
         let knows = |log| of_caller(&hello(ClusterId::default(), Some(log)), OWN).knows_cluster();
         let log = Holding { last_index: Index(3), ..Holding::default() };
         assert!(!knows(log));

@@ -157,7 +157,7 @@ impl Direct {
         if let Reply::Refused(refusal) = reply {
             self.metrics.refused(refusal.code);
         }
-        match reply.encode_with_limits_marker(corr, &mut FrameCodec::new(BODY_BYTES_MAX), out) {
+        match reply.encode_as_node(corr, &mut FrameCodec::new(BODY_BYTES_MAX), out) {
             Ok(()) => {
                 self.metrics.frames_sent.raise();
                 self.metrics.answers_direct.raise();

@@ -10,7 +10,7 @@ use crate::jobs::access::Pass;
 use crate::net::inbox::ReplyTo;
 use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::shared::Ctx;
-use crate::net::stalls::Epoch;
+use crate::net::stalls::StallEpoch;
 use crate::tasks;
 use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::output::ReadOutput;
@@ -44,7 +44,7 @@ fn shorten_wait(request: &mut Request) {
 /// Relays the requests of one session. A single task starts the requests in arrival order. The
 /// session's in-flight limit bounds the task's queue.
 #[derive(Debug, Default)]
-pub(super) struct Forwarder(Option<Sender<(Request, ReplyTo, Epoch)>>);
+pub(super) struct Forwarder(Option<Sender<(Request, ReplyTo, StallEpoch)>>);
 
 impl Forwarder {
     pub(super) fn send(
@@ -53,10 +53,10 @@ impl Forwarder {
         pass: &Arc<Pass>,
         request: Request,
         to: ReplyTo,
-        epoch: Epoch,
+        epoch: StallEpoch,
     ) {
         let queue = self.0.get_or_insert_with(|| {
-            let (queue, requests) = channel::unbounded::<(Request, ReplyTo, Epoch)>();
+            let (queue, requests) = channel::unbounded::<(Request, ReplyTo, StallEpoch)>();
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
             tasks::spawn(requests.for_each_concurrent(None, move |(request, to, epoch)| {
                 let forwarded = match epoch.check() {

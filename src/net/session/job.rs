@@ -20,7 +20,7 @@ use crate::net::job_output;
 use crate::net::replica_queries;
 use crate::net::session::forward;
 use crate::net::shared::Ctx;
-use crate::net::stalls::Arrivals;
+use crate::net::stalls::InputEpochTracker;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::output::{ReadOutput, Source};
@@ -30,7 +30,7 @@ use crate::wire::reads::Consistency;
 pub(super) async fn serve(
     ctx: &Arc<Ctx>,
     mut frames: Frames,
-    mut arrivals: Arrivals,
+    mut arrivals: InputEpochTracker,
     attempt: AttemptId,
 ) {
     loop {

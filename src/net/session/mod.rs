@@ -40,7 +40,7 @@ use crate::net::session::cost::{job_count, requested_wait, response_bytes_estima
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
 use crate::net::shared::{Ctx, Hold, ticks_in};
-use crate::net::stalls::{Arrivals, Epoch};
+use crate::net::stalls::{InputEpochTracker, StallEpoch};
 use crate::replica::reads::from_image;
 use crate::replica::reads::point_in_time::Image;
 use crate::replica::view::{Answer, View};
@@ -95,19 +95,19 @@ pub async fn serve(
     pass: Arc<Pass>,
     ended: Option<BoxFuture<'static, ()>>,
 ) {
-    serve_from_epoch(ctx, frames, Epoch::current(), guest, pass, ended).await;
+    serve_from_epoch(ctx, frames, StallEpoch::current(), guest, pass, ended).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch.
 pub(super) async fn serve_from_epoch(
     ctx: Arc<Ctx>,
     frames: Frames,
-    since: Epoch,
+    since: StallEpoch,
     guest: &Guest,
     pass: Arc<Pass>,
     revoked: Option<BoxFuture<'static, ()>>,
 ) {
-    let arrivals = Arrivals::from_epoch(since);
+    let arrivals = InputEpochTracker::from_epoch(since);
     if let Some(attempt) = AttemptId::from_pass(&pass) {
         return job::serve(&ctx, frames, arrivals, attempt).await;
     }
@@ -174,10 +174,10 @@ enum CloseReason {
 
 /// The input of one turn of a session.
 #[derive(Debug, Default)]
-struct Turn {
+struct SessionInput {
     frames: Vec<Frame>,
     /// The epoch of the first frame, which is the oldest.
-    epoch: Option<Epoch>,
+    epoch: Option<StallEpoch>,
     responses: Vec<(u32, Answer)>,
     nodes: Option<Frame>,
     /// A per-turn limit was reached, so more input may be ready.
@@ -187,7 +187,7 @@ struct Turn {
 /// A session's event sources.
 struct Reader {
     frames: Frames,
-    arrivals: Arrivals,
+    arrivals: InputEpochTracker,
     direct: Arc<Direct>,
     responses: Receiver<(u32, Answer)>,
     draining: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -210,13 +210,13 @@ struct Timer {
 
 impl Reader {
     /// Waits for input, and collects as much as one turn allows.
-    async fn next_turn(&mut self) -> Turn {
-        let mut turn = Turn::default();
+    async fn next_turn(&mut self) -> SessionInput {
+        let mut turn = SessionInput::default();
         poll_fn(|cx| self.poll(cx, &mut turn)).await;
         turn
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, turn: &mut Turn) -> Poll<()> {
+    fn poll(&mut self, cx: &mut Context<'_>, turn: &mut SessionInput) -> Poll<()> {
         let mut bytes = 0;
         while turn.responses.len() < RESPONSES_PER_TURN && bytes < RESPONSE_BYTES_PER_TURN {
             let Poll::Ready(Some(answer)) = self.responses.poll_next_unpin(cx) else { break };
@@ -247,7 +247,7 @@ impl Reader {
         if has_work || self.direct.poll_rest(cx) { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    fn poll_frames(&mut self, cx: &mut Context<'_>, turn: &mut Turn) {
+    fn poll_frames(&mut self, cx: &mut Context<'_>, turn: &mut SessionInput) {
         let (read_in, mut bytes) = (self.arrivals.begin_read(cx), 0);
         while turn.frames.len() < FRAMES_PER_TURN && bytes < BYTES_PER_TURN {
             match connection::poll_next(&mut self.frames, cx) {
@@ -332,7 +332,7 @@ impl Session {
     /// Runs the session. Returns the reason if this side had to close the connection.
     async fn run(mut self, mut reader: Reader) -> Option<String> {
         let write_patience = self.ctx.config.patience.write;
-        let mut unfinished = Unfinished::default();
+        let mut unfinished = FrameWatchdog::default();
         let mut turns = 0;
         loop {
             let now = (self.ctx.shared.clock)();
@@ -344,15 +344,15 @@ impl Session {
                 reader.arm_timer(deadline, now);
             }
             let turn = if reader.end.is_some() && self.direct.in_flight().is_empty() {
-                Turn::default()
+                SessionInput::default()
             } else {
                 reader.next_turn().await
             };
             let is_full = turn.is_full;
             if !turn.frames.is_empty() {
-                unfinished = Unfinished::default();
+                unfinished = FrameWatchdog::default();
             }
-            self.handle_turn(turn);
+            self.process_input(turn);
             let closing_frame = reader.end.as_ref().and_then(|end| self.closing_frame(end));
             let is_over = closing_frame.is_some();
             self.out.extend(closing_frame);
@@ -402,7 +402,7 @@ impl Session {
     }
 
     /// Handles one turn: responses first, then requests in arrival order.
-    fn handle_turn(&mut self, turn: Turn) {
+    fn process_input(&mut self, turn: SessionInput) {
         self.out.extend(turn.nodes);
         for (number, answer) in turn.responses {
             self.on_response(number, answer);
@@ -477,7 +477,7 @@ impl Session {
         if self.is_old_client && old_clients::is_unreadable_by_old_client(reply) {
             return self.out.push(old_clients::with_shortened_env(reply).to_frame(corr));
         }
-        self.out.push(reply.to_frame_with_limits_marker(corr));
+        self.out.push(reply.to_frame_as_node(corr));
     }
 
     fn reject(&mut self, corr: u32, refusal: Refusal) {
@@ -498,7 +498,7 @@ impl Session {
         frame: &Frame,
         view: &View,
         arrived: Ticks,
-        fresh: &Result<Epoch, Refusal>,
+        fresh: &Result<StallEpoch, Refusal>,
     ) {
         let request = match Request::decode(frame) {
             Ok(request) => request,
@@ -521,7 +521,7 @@ impl Session {
         frame: &Frame,
         view: &View,
         arrived: Ticks,
-        epoch: Epoch,
+        epoch: StallEpoch,
     ) -> Result<(), Refusal> {
         let Authorized { request, credential, is_direct, submitter } =
             authorize(&self.pass, request)?;
@@ -748,7 +748,7 @@ fn is_disconnected(end: &CloseReason) -> bool {
 /// buffered bytes and no frame completes in between. Detection takes 1 to 1.5 times the frame
 /// timeout.
 #[derive(Debug, Default)]
-struct Unfinished {
+struct FrameWatchdog {
     seen: u32,
     next_check: Option<Ticks>,
 }
@@ -756,7 +756,7 @@ struct Unfinished {
 /// The connection is closed after this many checks find the same incomplete frame.
 const STALLED_CHECKS_MAX: u32 = 3;
 
-impl Unfinished {
+impl FrameWatchdog {
     fn close_if_frame_stalled(&mut self, reader: &mut Reader, now: Ticks) {
         if reader.frames.read_buffer().is_empty() {
             *self = Self::default();

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use async_std::channel;
 
 use crate::net::output_relay::OutputRelay;
-use crate::net::peer::arrivals::Arrivals;
+use crate::net::peer::arrivals::PartialReads;
 use crate::net::peer::round_trips::RoundTrips;
 use crate::types::{DirId, NodeId};
 
@@ -31,7 +31,7 @@ pub struct Lanes {
     active: Mutex<BTreeMap<Lane, channel::Sender<()>>>,
     output_relay: OutputRelay,
     /// What the receiving lanes have received of their next messages.
-    pub(in crate::net) arrivals: Arrivals,
+    pub(in crate::net) arrivals: PartialReads,
     pub(in crate::net) round_trips: RoundTrips,
 }
 

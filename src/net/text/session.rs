@@ -16,7 +16,7 @@ use crate::net::connection::{linger, within};
 use crate::net::http;
 use crate::net::protocol_detection;
 use crate::net::shared::Ctx;
-use crate::net::stalls::{Arrivals, Epoch};
+use crate::net::stalls::{InputEpochTracker, StallEpoch};
 use crate::net::text::command::{self, Command};
 use crate::net::text::lines::{self, LINE_BYTES_MAX, Next};
 use crate::net::text::responses;
@@ -37,9 +37,9 @@ struct TextSession<'a> {
     ctx: &'a Arc<Ctx>,
     stream: Stream,
     received: Vec<u8>,
-    arrivals: Arrivals,
+    arrivals: InputEpochTracker,
     /// The epoch of the bytes in `received`.
-    epoch: Epoch,
+    epoch: StallEpoch,
     is_eof: bool,
     is_shell: bool,
     /// True if a person is typing. The connection then stays open as in `shell` mode, but shows no
@@ -69,7 +69,7 @@ enum Protocol {
 /// Serves a text or HTTP connection. If `is_reserved` is true, the node is full and HTTP is limited
 /// to the monitoring endpoints.
 pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    serve_from_epoch(ctx, stream, Epoch::current(), false, is_reserved).await;
+    serve_from_epoch(ctx, stream, StallEpoch::current(), false, is_reserved).await;
 }
 
 /// Like [`serve`], for input that may have waited `since` an earlier epoch. `is_typed` means that a
@@ -77,7 +77,7 @@ pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
 pub(in crate::net) async fn serve_from_epoch(
     ctx: &Arc<Ctx>,
     stream: Stream,
-    since: Epoch,
+    since: StallEpoch,
     is_typed: bool,
     is_reserved: bool,
 ) {
@@ -97,7 +97,7 @@ pub(in crate::net) async fn serve_from_epoch(
 /// Rejects a connection in its own protocol, text or HTTP. Waits up to `patience` for the first
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
-    let mut dialogue = TextSession::new(ctx, stream, Epoch::current());
+    let mut dialogue = TextSession::new(ctx, stream, StallEpoch::current());
     if log_error_or_take_http_bytes(dialogue.reject(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
@@ -117,14 +117,14 @@ fn log_error_or_take_http_bytes(ended: io::Result<Protocol>) -> Option<Vec<u8>> 
 }
 
 impl<'a> TextSession<'a> {
-    fn new(ctx: &'a Arc<Ctx>, stream: Stream, epoch: Epoch) -> Self {
+    fn new(ctx: &'a Arc<Ctx>, stream: Stream, epoch: StallEpoch) -> Self {
         let (caller, received) = (ctx.shared.auth.identify_stream_caller(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);
         Self {
             ctx,
             stream,
             received,
-            arrivals: Arrivals::from_epoch(epoch),
+            arrivals: InputEpochTracker::from_epoch(epoch),
             epoch,
             is_eof,
             is_shell,

@@ -36,7 +36,7 @@ impl RaftThread {
             self.net.follow(&self.shared.view.load());
         }
         for (to, message) in output.send {
-            let is_sent = match self.replica.raft().should_overtake_entries(to, &message.message) {
+            let is_sent = match self.replica.raft().should_use_control_link(to, &message.message) {
                 true => self.net.send_urgent(to, message),
                 false => self.net.send(to, message),
             };

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn stopwatch_counts_only_work_within_a_turn() {
+    fn stopwatch_counts_only_the_cpu_time_of_one_loop_iteration() {
         let metrics = Metrics::default();
         max_cpu_time_after_turn(&metrics, || {});
         burn_cpu();

@@ -12,12 +12,12 @@ use crate::types::{Incarnation, WorkerId};
 
 /// A subset of the live workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Draining {
+pub(in crate::queue) struct DrainingWorkers {
     workers: OrdSet<WorkerId>,
     sum: Sum,
 }
 
-impl Draining {
+impl DrainingWorkers {
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = &WorkerId> {
         self.workers.iter()
     }

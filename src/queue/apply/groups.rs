@@ -26,7 +26,7 @@ impl Machine {
         let after = before.changed(change);
         self.indexes.change_rules(name, |rules| rules.per_group = after);
         if after != before && self.indexes.groups().count(name) > 0 {
-            self.indexes.set_sweep_cursor(name, None);
+            self.indexes.set_group_rule_update_cursor(name, None);
         }
         self.record_queue_change(name, None)
     }
@@ -62,7 +62,7 @@ impl Machine {
     /// Returns when a group next needs an entry.
     pub(in crate::queue) fn next_group_deadline_ms(&self) -> Option<Millis> {
         let groups = self.indexes.groups();
-        match groups.sweeps().is_empty() {
+        match groups.rule_update_cursors().is_empty() {
             true => groups.next_timer().map(|(at, ..)| *at),
             false => Some(self.now),
         }

@@ -68,9 +68,9 @@ impl Machine {
         }
         // Older nodes sort the prerequisites, so their order is kept only from `Level::RESULTS` on.
         if self.level < Level::RESULTS
-            && let Some(options) = new.options.as_ref().filter(|it| it.has_annotations())
+            && let Some(options) = new.options.as_ref().filter(|it| it.has_non_identity_options())
         {
-            let options = Some(Arc::new(options.without_annotations()));
+            let options = Some(Arc::new(options.identity_options()));
             return self.submit_prevalidated(&NewJob { options, ..new.clone() }, entry, events);
         }
         self.submit_prevalidated(new, entry, events)
@@ -157,7 +157,7 @@ impl Machine {
         self.lock_for_duration(&job);
         self.record_submitted(&job);
         self.insert(job);
-        self.precompute_line_skyline(new.id, sequence);
+        self.cache_minimal_job_sizes(new.id, sequence);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released_keys();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.refresh_job_blocked_state(new.id);
@@ -218,7 +218,7 @@ impl Machine {
                 self.finish_job(pair.job, stale_checkpoints_failure(pair.job), events);
                 continue;
             }
-            if self.needs_premature_start_check(job) && self.hold_if_premature(pair.job) {
+            if self.needs_premature_start_check(job) && self.hold_if_not_startable(pair.job) {
                 continue;
             }
             events.push(Event::Assigned {
@@ -258,7 +258,7 @@ impl Machine {
                 self.grant_lease(pair.job, fence, lease_ms);
             }
             self.allocate_job_resources(pair.job, fence, &pair.worker, &size);
-            self.charge_start_to_queue(pair.job, &pair.worker);
+            self.record_queue_job_start(pair.job, &pair.worker);
             held += 1;
         }
         held

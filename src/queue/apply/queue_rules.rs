@@ -10,11 +10,11 @@ use crate::types::{JobId, Level, QueueName, WorkerId};
 
 impl Machine {
     /// Uses up the turn of a started job's queue, and counts the start against its rate limit.
-    pub(in crate::queue) fn charge_start_to_queue(&mut self, id: JobId, worker: &WorkerId) {
+    pub(in crate::queue) fn record_queue_job_start(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if self.level >= Level::GROUPS {
-            let reach = || self.registry.get(worker).map(|it| self.registry.reach_of_worker(it));
-            self.indexes.rotate_after_start(job, || reach().unwrap_or_default());
+            let reach = || self.registry.get(worker).map(|it| self.registry.job_filter_of(it));
+            self.indexes.advance_round_robin(job, || reach().unwrap_or_default());
         }
         if self.rules(&job.queue).is_some_and(|rules| rules.rate.is_some()) {
             let (queue, now) = (job.queue.clone(), self.now);

@@ -20,7 +20,7 @@ use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::{OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::queue::index::relations::InputUse;
-use crate::queue::index::results::Results;
+use crate::queue::index::results::RetainedResults;
 use crate::queue::index::sorted_map::min_of_options;
 use crate::queue::job::{Ending, Job};
 use crate::queue::kept_output::KeptOutput;
@@ -30,19 +30,19 @@ use crate::types::{JobId, Level};
 
 /// The part of a job's state that the indexes of related jobs depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct ReaderState {
+pub(in crate::queue) struct DependentState {
     usage: InputUse,
     /// The reader of a retained job, or the array of a spare.
     retained_for: Option<JobId>,
     is_spare: bool,
 }
 
-impl ReaderState {
+impl DependentState {
     #[inline]
     pub(in crate::queue) fn from_job(job: &Job) -> Option<Self> {
         job.extra.as_ref()?;
-        let (usage, array) = (InputUse::from_job(job), job.array_id_if_spare());
-        let (retained_for, is_spare) = (array.or(job.retaining_reader_id()), array.is_some());
+        let (usage, array) = (InputUse::from_job(job), job.retaining_array_id());
+        let (retained_for, is_spare) = (array.or(job.retaining_dependent_id()), array.is_some());
         let has_state = usage != InputUse::Done || retained_for.is_some() || job.is_array();
         has_state.then_some(Self { usage, retained_for, is_spare })
     }
@@ -50,12 +50,12 @@ impl ReaderState {
 
 impl Job {
     /// Returns the reader for which this job is retained past its retention limit.
-    pub(in crate::queue) fn retaining_reader_id(&self) -> Option<JobId> {
+    pub(in crate::queue) fn retaining_dependent_id(&self) -> Option<JobId> {
         self.extra.as_ref()?.retained_for.as_deref().copied()
     }
 
     /// Returns whether the job is unfinished and may have inputs.
-    pub(crate) fn is_unfinished_input_reader(&self) -> bool {
+    pub(crate) fn is_unfinished_with_inputs(&self) -> bool {
         !self.status.is_final() && self.has_inputs()
     }
 
@@ -143,21 +143,23 @@ impl Machine {
     /// Retains a finished job if it has a reader and the budget allows it. Returns whether the job
     /// must not be purged yet. To make room, one call evicts at most one job, and the caller comes
     /// back to this job later.
-    pub(super) fn retain_for_reader(&mut self, id: JobId) -> bool {
+    pub(super) fn retain_for_dependent(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
-        let unfinished = self.reader_of(job, InputUse::Unfinished);
-        let failed =
-            || self.reader_of(job, InputUse::Failed).filter(|_| self.keeps_inputs_for_retries());
+        let unfinished = self.dependent_using(job, InputUse::Unfinished);
+        let failed = || {
+            self.dependent_using(job, InputUse::Failed).filter(|_| self.keeps_inputs_for_retries())
+        };
         let Some(reader) = unfinished.or_else(failed) else { return false };
         if self.indexes.results().can_retain(job, &self.limits) {
             self.set_retained_for(id, Some(reader));
             return true;
         }
-        let may_evict_input = unfinished.is_some() && Results::fits_empty_budget(job, &self.limits);
-        let may_evict_spare =
-            may_evict_input || self.indexes.results().can_retain_without_spares(job, &self.limits);
-        may_evict_spare && self.evict_oldest_spare() || may_evict_input && self.evict_input()
+        let may_evict_input =
+            unfinished.is_some() && RetainedResults::fits_empty_budget(job, &self.limits);
+        let may_evict_spare = may_evict_input
+            || self.indexes.results().fits_after_evicting_elements(job, &self.limits);
+        may_evict_spare && self.evict_oldest_element() || may_evict_input && self.evict_input()
     }
 
     /// Returns whether failed jobs keep their inputs.
@@ -167,18 +169,18 @@ impl Machine {
 
     /// Returns whether retention spares a job's inputs, as far as the budget allows.
     pub(crate) fn keeps_inputs_of(&self, job: &Job) -> bool {
-        job.is_unfinished_input_reader()
+        job.is_unfinished_with_inputs()
             || InputUse::from_job(job) == InputUse::Failed && self.keeps_inputs_for_retries()
     }
 
     /// Returns a job with this use that has `job`, or the array of `job`, as an input.
-    fn reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+    fn dependent_using(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let keeps_elements = self.level >= Level::ELEMENTS && !is_planted(Bug::ElementPurgedEarly);
-        let of_array = || self.direct_reader_of(self.array_of(job)?, usage);
-        self.direct_reader_of(job, usage).or_else(|| keeps_elements.then(of_array)?)
+        let of_array = || self.direct_dependent_using(self.array_of(job)?, usage);
+        self.direct_dependent_using(job, usage).or_else(|| keeps_elements.then(of_array)?)
     }
 
-    fn direct_reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+    fn direct_dependent_using(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
         let callback = callback.filter(|it| {
             it.sequence < job.sequence && it.members().is_some() && InputUse::from_job(it) == usage
@@ -189,7 +191,7 @@ impl Machine {
     /// Returns a job that is retained for a failed reader.
     fn evictable_input(&self) -> Option<&Arc<Job>> {
         let reader =
-            self.relations.first_failed_reader().filter(|_| self.keeps_inputs_for_retries())?;
+            self.relations.first_failed_dependent().filter(|_| self.keeps_inputs_for_retries())?;
         self.jobs.get(&self.indexes.results().first_retained_for(reader)?)
     }
 
@@ -198,7 +200,7 @@ impl Machine {
     fn evict_input(&mut self) -> bool {
         let Some(job) = self.evictable_input() else { return false };
         let (id, is_dead) = (job.id, job.status == Status::Failed);
-        if let reader @ Some(_) = self.reader_of(job, InputUse::Unfinished) {
+        if let reader @ Some(_) = self.dependent_using(job, InputUse::Unfinished) {
             self.set_retained_for(id, reader);
         } else {
             self.purge_finished(id);
@@ -208,16 +210,16 @@ impl Machine {
     }
 
     /// Returns a reader that no longer needs the jobs that are retained for it.
-    fn next_reader_to_release(&self) -> Option<JobId> {
+    fn next_job_releasing_inputs(&self) -> Option<JobId> {
         let failed =
-            self.relations.first_failed_reader().filter(|_| !self.keeps_inputs_for_retries());
-        min_of_options(failed, self.relations.first_finished_reader())
+            self.relations.first_failed_dependent().filter(|_| !self.keeps_inputs_for_retries());
+        min_of_options(failed, self.relations.first_finished_dependent())
     }
 
     /// Returns whether [`Machine::release_retained_inputs`] has work to do.
     pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
-        self.next_reader_to_release().is_some()
-            || self.excess_spare().is_some()
+        self.next_job_releasing_inputs().is_some()
+            || self.evictable_element().is_some()
             || self.indexes.results().exceeds_budget(&self.limits)
                 && self.evictable_input().is_some()
     }
@@ -226,11 +228,11 @@ impl Machine {
     /// spares, and inputs that exceed a lowered budget. Handles at most `most` jobs.
     pub(super) fn release_retained_inputs(&mut self, most: usize) {
         for _ in 0..most {
-            if let Some(reader) = self.next_reader_to_release() {
+            if let Some(reader) = self.next_job_releasing_inputs() {
                 let id = self.indexes.results().first_retained_for(reader);
                 self.set_retained_for(id.expect("a listed reader has a retained job"), None);
-            } else if let Some(id) = self.excess_spare() {
-                self.evict_spare(id);
+            } else if let Some(id) = self.evictable_element() {
+                self.evict_retained_element(id);
             } else if !(self.indexes.results().exceeds_budget(&self.limits) && self.evict_input()) {
                 return;
             }
@@ -244,19 +246,19 @@ impl Machine {
     }
 
     /// Updates the indexes of related jobs after a job was added, changed or purged.
-    pub(in crate::queue) fn on_reader_state_change(
+    pub(in crate::queue) fn on_dependent_state_change(
         &mut self,
         id: JobId,
-        before: Option<ReaderState>,
-        now: Option<ReaderState>,
+        before: Option<DependentState>,
+        now: Option<DependentState>,
     ) {
         let readers = [before, now].into_iter().flatten().filter_map(|state| state.retained_for);
         for reader in readers.chain([id]) {
             let has_retained = self.indexes.results().first_retained_for(reader).is_some();
             let usage =
                 || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::from_job(job));
-            self.relations.set_reader_input_use(reader, has_retained.then(usage));
-            self.relations.set_has_orphans(reader, self.has_orphaned_spares(reader));
+            self.relations.set_input_use(reader, has_retained.then(usage));
+            self.relations.set_has_orphaned_elements(reader, self.has_orphaned_elements(reader));
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::job::Status;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::RULE_KEEPS_MS;
-use crate::queue::apply::results::ReaderState;
+use crate::queue::apply::results::DependentState;
 use crate::queue::index::purged_ids::Forgotten;
 use crate::queue::index::sorted_map::{Ordered, min_of_options};
 use crate::queue::job::Job;
@@ -100,7 +100,7 @@ impl Machine {
 
     /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
     fn purge_unless_retained(&mut self, id: JobId, is_dead: bool) {
-        if !self.retain_for_reader(id) && !self.retain_as_spare(id) {
+        if !self.retain_for_dependent(id) && !self.retain_array_element(id) {
             self.purge_finished(id);
             self.dead_dropped += u64::from(is_dead);
         }
@@ -348,8 +348,8 @@ impl Machine {
         if job.extra.is_some() {
             self.relations.remove(&job);
         }
-        if let state @ Some(_) = ReaderState::from_job(&job) {
-            self.on_reader_state_change(id, state, None);
+        if let state @ Some(_) = DependentState::from_job(&job) {
+            self.on_dependent_state_change(id, state, None);
         }
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });

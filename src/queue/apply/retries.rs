@@ -48,7 +48,7 @@ impl Machine {
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
-        let is_free = asks_for_later && !next.is_delay_using_attempt() && put_off < RETRIES_MAX;
+        let is_free = asks_for_later && !next.is_delay_counted_as_retry() && put_off < RETRIES_MAX;
         let is_over = next == NextStep::Final
             || job.options().is_at_most_once()
             || !is_free && job.attempts_used() > job.options().retries;
@@ -389,7 +389,7 @@ impl Machine {
         if is_dead && self.level >= Level::RESILIENCE {
             return PurgeOutcome::Open(Status::Failed);
         }
-        if self.retain_for_reader(id) {
+        if self.retain_for_dependent(id) {
             return PurgeOutcome::Open(Status::Pending);
         }
         self.dead_dropped += u64::from(is_dead);

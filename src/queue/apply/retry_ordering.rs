@@ -133,14 +133,14 @@ impl Machine {
         });
     }
 
-    /// Returns whether a job that is about to be assigned needs [`Machine::hold_if_premature`].
+    /// Returns whether a job that is about to be assigned needs [`Machine::hold_if_not_startable`].
     pub(in crate::queue) fn needs_premature_start_check(&self, job: &Job) -> bool {
         self.level >= Level::ORDERING && (job.options().is_tied() || !self.stopping.is_empty())
     }
 
     /// Removes a job from its ready line if starting now would be premature. Returns whether it was
     /// removed.
-    pub(in crate::queue) fn hold_if_premature(&mut self, id: JobId) -> bool {
+    pub(in crate::queue) fn hold_if_not_startable(&mut self, id: JobId) -> bool {
         self.refresh_job_blocked_state(id);
         let Some(job) = self.jobs.get(&id) else { return false };
         let constraints = job.constraints();

@@ -73,7 +73,7 @@ impl StoppingAttempt {
 /// All stopping attempts. A job has at most one stopping attempt, because the job cannot start
 /// again until that attempt ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stopping {
+pub(crate) struct StoppingAttempts {
     attempts: OrdMap<JobId, StoppingAttempt>,
     by_deadline: OrdMap<(Millis, JobId), ()>,
     by_worker: OrdMap<(WorkerId, Millis, JobId), ()>,
@@ -84,7 +84,7 @@ pub(crate) struct Stopping {
     sum: Sum,
 }
 
-impl Stopping {
+impl StoppingAttempts {
     pub(crate) fn is_empty(&self) -> bool {
         self.attempts.is_empty()
     }
@@ -179,7 +179,7 @@ impl Stopping {
 }
 
 impl Machine {
-    pub(crate) fn stopping(&self) -> &Stopping {
+    pub(crate) fn stopping(&self) -> &StoppingAttempts {
         &self.stopping
     }
 
@@ -292,7 +292,7 @@ impl Machine {
         let Some(attempt) = self.stopping.remove(id) else { return };
         self.leases.remove(id);
         self.allocations.remove(id);
-        self.registry.invalidate_cached_room(&attempt.worker);
+        self.registry.invalidate_cached_capacity(&attempt.worker);
         self.update_stopping_counts(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.

@@ -38,7 +38,7 @@ fn timeout_plus_grace_ms(job: &Job) -> Option<u64> {
 
 /// An attempt that is past its deadline on the log's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overdue {
+pub(crate) struct OverdueAttempt {
     pub(crate) job: JobId,
     pub(crate) fence: Fence,
     /// When the timeout period started.
@@ -61,8 +61,8 @@ impl Machine {
     }
 
     /// Returns at most `max` overdue stopping attempts, and at most `max` overdue running attempts.
-    pub(crate) fn overdue(&self, now: Millis, max: usize) -> impl Iterator<Item = Overdue> {
-        let stopping = self.stopping.by_deadline().map(|attempt| Overdue {
+    pub(crate) fn overdue(&self, now: Millis, max: usize) -> impl Iterator<Item = OverdueAttempt> {
+        let stopping = self.stopping.by_deadline().map(|attempt| OverdueAttempt {
             job: attempt.job,
             fence: attempt.fence,
             since_ms: attempt.withdrawn_ms,
@@ -79,9 +79,9 @@ impl Machine {
                     .saturating_add(running.constraints().extension_ms);
                 since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
             }
-            Some(Overdue { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
+            Some(OverdueAttempt { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
         });
-        let is_due = move |attempt: &Overdue| attempt.deadline_ms <= now;
+        let is_due = move |attempt: &OverdueAttempt| attempt.deadline_ms <= now;
         let running =
             running.take_while(is_due).filter(|it| self.leases.detachment(it.job).is_none());
         stopping.take_while(is_due).take(max).chain(running.take(max))

@@ -31,13 +31,13 @@ impl Machine {
         let place = (queue.clone(), key.clone());
         // Only a job that is itself unique until it starts may queue up behind the key's user.
         let is_exclusive = options.unique_until == UniqueUntil::Finished;
-        let user = || self.uniques.released_by(&place).filter(|_| is_exclusive);
+        let user = || self.uniques.job_that_released_key(&place).filter(|_| is_exclusive);
         self.uniques.holder(&place, self.now).or_else(user)
     }
 
     /// Returns the other job that released this job's unique key and has not finished.
     pub(in crate::queue) fn started_job_with_same_key(&self, job: &Job) -> Option<JobId> {
-        self.uniques.released_by(&held_until_end(job)?).filter(|user| *user != job.id)
+        self.uniques.job_that_released_key(&held_until_end(job)?).filter(|user| *user != job.id)
     }
 
     /// Turns a job that has started from its key's holder into the key's user.
@@ -54,7 +54,7 @@ impl Machine {
         new: &NewJob,
         options: &Options,
     ) -> Result<[Option<JobId>; 2], SubmitOutcome> {
-        let holder = self.holder_to_replace(new, options)?;
+        let holder = self.key_holder_to_replace(new, options)?;
         match self.retrying_job_to_replace(&new.queue, options).filter(|user| Some(*user) != holder)
         {
             Some(user) if self.has_dependents_or_batch(user) => {
@@ -77,7 +77,7 @@ impl Machine {
         if !options.replace || self.level < Level::RESILIENCE {
             return None;
         }
-        let user = self.uniques.released_by(&(queue.clone(), options.unique.clone()?))?;
+        let user = self.uniques.job_that_released_key(&(queue.clone(), options.unique.clone()?))?;
         let is_pending = self.status_of(user) == Some(Status::Pending);
         (is_pending && !options.after.contains(user)).then_some(user)
     }
@@ -89,7 +89,7 @@ impl Machine {
             || self.jobs.get(&id).is_some_and(|job| job.options().hold || job.batch().is_some())
     }
 
-    fn holder_to_replace(
+    fn key_holder_to_replace(
         &self,
         new: &NewJob,
         options: &Options,
@@ -184,7 +184,7 @@ impl Machine {
         let holder = self.uniques.holder(&place, self.now);
         if holder == Some(id) {
             self.uniques.unlock(&place);
-        } else if self.uniques.released_by(&place) == Some(id) {
+        } else if self.uniques.job_that_released_key(&place) == Some(id) {
             self.uniques.clear_released(&place);
             holder.into_iter().for_each(|successor| self.refresh_job_blocked_state(successor));
         }

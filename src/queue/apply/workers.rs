@@ -11,7 +11,7 @@ use crate::jobs::resources::{Resources, Selection};
 use crate::phrases::{LOST_CONTACT, PREFETCHED, WAS_LOST, WAS_RESTARTED, WORKER};
 use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::apply::retries::unknown_outcome_failure;
-use crate::queue::index::suspects::{Blame, Crash};
+use crate::queue::index::suspects::{Blame, CrashEvidence};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -24,7 +24,7 @@ const DROPPED_PER_REGISTRATION_MAX: usize = 16;
 
 /// Why a job is taken from its worker.
 #[derive(Debug)]
-pub(super) enum Loss<'a> {
+pub(super) enum LossReason<'a> {
     /// The worker released the job, or gave it up.
     Released { why: Option<&'a str> },
     /// The worker died.
@@ -112,7 +112,7 @@ impl Machine {
             return RegisterOutcome::Superseded;
         }
         let same_process = new.gave_up == Some(former.incarnation);
-        let crash = (!same_process).then(|| Crash::from_worker(self, &former));
+        let crash = (!same_process).then(|| CrashEvidence::from_worker(self, &former));
         let former = self.detach_attempts(former, claim, crash);
         self.preallocate_changes(&former, events);
         if let Some(crash) = crash {
@@ -121,7 +121,7 @@ impl Machine {
             let why = format!("{LOST_CONTACT}, and the lease expired");
             let why = (self.level >= Level::RESILIENCE).then_some(why.as_str());
             for job in former.running.values() {
-                self.requeue_lost(*job, Loss::Released { why }, events);
+                self.requeue_lost(*job, LossReason::Released { why }, events);
             }
         }
         self.end_incarnation(&former.id);
@@ -178,7 +178,7 @@ impl Machine {
                 self.finish_stopping_attempt(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.is_running_with_fence(*job, *fence) {
-                self.requeue_lost(*job, Loss::Released { why: None }, events);
+                self.requeue_lost(*job, LossReason::Released { why: None }, events);
                 count += 1;
             }
         }
@@ -186,7 +186,7 @@ impl Machine {
             self.preallocate_changes(&worker, events);
             for (fence, job) in &worker.running {
                 if self.is_running_with_fence(*job, *fence) {
-                    self.requeue_lost(*job, Loss::Released { why: None }, events);
+                    self.requeue_lost(*job, LossReason::Released { why: None }, events);
                     count += 1;
                 }
             }
@@ -205,7 +205,7 @@ impl Machine {
         if worker.incarnation != incarnation || worker.state != WorkerState::Live {
             return false;
         }
-        let crash = Crash::from_worker(self, &worker);
+        let crash = CrashEvidence::from_worker(self, &worker);
         let worker = self.detach_attempts(worker, None, Some(crash));
         self.mark_departed(&worker, WorkerState::Lost);
         self.preallocate_changes(&worker, events);
@@ -217,7 +217,7 @@ impl Machine {
     fn requeue_after_crash(
         &mut self,
         worker: &Worker,
-        crash: Crash,
+        crash: CrashEvidence,
         fate: &str,
         events: &mut Vec<Event>,
     ) {
@@ -225,7 +225,7 @@ impl Machine {
         for id in worker.running.values() {
             let job = self.jobs.get(id).filter(|_| self.level >= Level::RESILIENCE);
             let blame = job.map_or(Blame::Charged, |job| crash.blame(job));
-            self.requeue_lost(*id, Loss::Died { blame, cause: fate, last }, events);
+            self.requeue_lost(*id, LossReason::Died { blame, cause: fate, last }, events);
         }
     }
 
@@ -248,15 +248,15 @@ impl Machine {
         self.finish_stopping_attempts_on(worker);
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
-        self.allocations.set_offer(worker, Resources::NONE);
+        self.allocations.set_declared_resources(worker, Resources::NONE);
         self.registry.set_selection(worker, Selection::default());
     }
 
     pub(super) fn record_process_claim(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
-        self.allocations.set_offer(worker, claim.resources.clone());
+        self.allocations.set_declared_resources(worker, claim.resources.clone());
         self.registry.set_selection(worker, claim.selection.clone());
-        self.registry.invalidate_cached_room(worker);
+        self.registry.invalidate_cached_capacity(worker);
     }
 
     fn is_running_with_fence(&self, job: JobId, fence: Fence) -> bool {
@@ -272,7 +272,12 @@ impl Machine {
     }
 
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
-    pub(super) fn requeue_lost(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
+    pub(super) fn requeue_lost(
+        &mut self,
+        id: JobId,
+        loss: LossReason<'_>,
+        events: &mut Vec<Event>,
+    ) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawal_event(job));
         if job.is_sealed() {
@@ -281,8 +286,8 @@ impl Machine {
         }
         let worker = job.worker().map_or("nobody", WorkerId::as_str);
         let (blame, fate, last) = match loss {
-            Loss::Released { why } => return self.requeue_released(id, why, events),
-            Loss::Died { blame, cause: fate, last } => (blame, fate, last),
+            LossReason::Released { why } => return self.requeue_released(id, why, events),
+            LossReason::Died { blame, cause: fate, last } => (blame, fate, last),
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
             return self.finish_job(
@@ -294,7 +299,7 @@ impl Machine {
         if blame == Blame::Prefetched {
             let error = format!("{WORKER}{worker} {fate}; {PREFETCHED}");
             self.requeue_for_retry(id, &End::decided(Status::Failed, &error), None);
-            self.change_job(id, Job::excuse_unstarted_attempt);
+            self.change_job(id, Job::refund_unstarted_attempt);
             return;
         }
         if blame != Blame::Charged {

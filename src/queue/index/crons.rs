@@ -216,7 +216,7 @@ pub(in crate::queue) fn content_hash(new: &NewCron) -> Content {
         fold.bytes(text.as_bytes());
     }
     // Unlike a job, a cron with other metadata is a different cron.
-    if options.has_annotations() {
+    if options.has_non_identity_options() {
         hash_annotations(options, &mut fold);
     }
     Content::of(fold.id(&job.0))

@@ -21,7 +21,7 @@ pub(in crate::queue) struct SearchLimitExceeded;
 pub(in crate::queue) struct CycleSearch {
     positions: BTreeMap<JobId, u32>,
     jobs: Vec<Visited>,
-    marks: Vec<Mark>,
+    marks: Vec<VisitState>,
     searches: u32,
     /// The last search's result, or `None` if a change has invalidated it.
     last: Option<LastSearch>,
@@ -70,7 +70,7 @@ struct Successors {
 
 /// A job's search state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Mark {
+struct VisitState {
     /// The last search that saw the job.
     search: u32,
     /// The job's position in that search's expansion order, starting at 1. The value is 0 for an
@@ -83,9 +83,9 @@ const ADDED: u32 = u32::MAX;
 
 /// A half-open range of ids without waiters.
 #[derive(Debug, Default)]
-struct Gap(Option<(JobId, Option<JobId>)>);
+struct UnawaitedRange(Option<(JobId, Option<JobId>)>);
 
-impl Gap {
+impl UnawaitedRange {
     /// Returns whether a job has no waiters. A job's dependents usually have adjacent ids, so one
     /// lookup covers many dependents.
     fn has_no_waiters(&mut self, id: JobId, dependencies: &Dependencies, gaps: &mut usize) -> bool {
@@ -116,7 +116,7 @@ impl CycleSearch {
         if !self.walked.contains(&start) && self.is_unreachable(sought, start, machine) {
             return Ok(None);
         }
-        let added = Some(Mark { search: self.searches, order: ADDED });
+        let added = Some(VisitState { search: self.searches, order: ADDED });
         let is_added = |id: &JobId| self.mark(*id) == added;
         let visits = match self.last {
             Some(last) if last.start == start && !sought.iter().any(is_added) => last.visits,
@@ -146,7 +146,7 @@ impl CycleSearch {
         let dependencies = machine.dependencies();
         let is_sought = |id: JobId| sought.binary_search(&id).is_ok();
         let (mut seen, mut to_see) = (BTreeSet::from([start]), vec![start]);
-        let (mut looks, mut gap) = (0, Gap::default());
+        let (mut looks, mut gap) = (0, UnawaitedRange::default());
         while let Some(at) = to_see.pop() {
             self.repeated_expansions += usize::from(!self.walked.insert(at));
             if is_sought(at)
@@ -178,7 +178,7 @@ impl CycleSearch {
         looks <= CYCLE_JOBS_MAX
     }
 
-    fn mark(&self, id: JobId) -> Option<Mark> {
+    fn mark(&self, id: JobId) -> Option<VisitState> {
         self.marks.get(*self.positions.get(&id)? as usize).copied()
     }
 
@@ -209,7 +209,7 @@ impl CycleSearch {
                 if let Some(mark) = self.marks.get_mut(at as usize)
                     && mark.search != search
                 {
-                    *mark = Mark { search, order: 0 };
+                    *mark = VisitState { search, order: 0 };
                     to_see.push(at);
                 }
             }
@@ -221,7 +221,7 @@ impl CycleSearch {
     fn intern(&mut self, id: JobId) -> u32 {
         *self.positions.entry(id).or_insert_with(|| {
             self.jobs.push(Visited { id, successors: None });
-            self.marks.push(Mark::default());
+            self.marks.push(VisitState::default());
             u32::try_from(self.jobs.len() - 1).expect("the job count fits in a u32")
         })
     }
@@ -288,7 +288,7 @@ impl CycleSearch {
         if let Some(mark) = marks.get_mut(to as usize)
             && mark.search != search
         {
-            *mark = Mark { search, order: ADDED };
+            *mark = VisitState { search, order: ADDED };
         }
         if let Some(job) = self.jobs.get_mut(to as usize) {
             job.successors.get_or_insert(Successors { waiting: Vec::new(), callback: None });

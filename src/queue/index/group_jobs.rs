@@ -6,7 +6,7 @@ use crate::types::JobId;
 /// A sorted map that stores its first entry inline. A group with one job then needs no allocation,
 /// and reading any group's next job causes no cache miss.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) enum Jobs {
+pub(in crate::queue) enum SmallJobMap {
     #[default]
     Empty,
     One((u64, JobId)),
@@ -17,7 +17,7 @@ pub(in crate::queue) enum Jobs {
     },
 }
 
-impl Jobs {
+impl SmallJobMap {
     pub(in crate::queue) fn len(&self) -> usize {
         match self {
             Self::Empty => 0,
@@ -108,8 +108,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn jobs_behave_like_a_sorted_map(numbers in prop::collection::vec(0..4_u8, 0..30)) {
-            let (mut jobs, mut model) = (Jobs::default(), BTreeMap::new());
+        fn small_map_matches_a_sorted_map(numbers in prop::collection::vec(0..4_u8, 0..30)) {
+            let (mut jobs, mut model) = (SmallJobMap::default(), BTreeMap::new());
             for number in numbers {
                 let (sequence, id) = (u64::from(number), JobId([9 - number; 16]));
                 let removed = jobs.remove(&sequence);

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use crate::jobs::resources::Size;
 use crate::queue::digest::Sum;
-use crate::queue::index::group_jobs::Jobs;
+use crate::queue::index::group_jobs::SmallJobMap;
 use crate::queue::index::ready_lines::{Lane, Position, Turn};
 use crate::queue::index::sorted_map::Ordered;
 use crate::types::JobId;
 
 /// A lane and its hash. The lines of many groups share one.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct SaltedLane {
+pub(super) struct HashedLane {
     lane: Lane,
     /// See [`Lane::salt`].
     salt: u128,
@@ -20,29 +20,29 @@ pub(super) struct SaltedLane {
 /// A group's ready jobs in one lane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct GroupLine {
-    lane: Arc<SaltedLane>,
+    lane: Arc<HashedLane>,
     pub(in crate::queue) turn: Turn,
     /// Never empty.
-    pub(in crate::queue) jobs: Jobs,
+    pub(in crate::queue) jobs: SmallJobMap,
 }
 
 impl GroupLine {
     /// Creates a line that has no job yet. `latest` is the lane of the line that was created last,
     /// and is shared if it is equal.
-    pub(super) fn new(lane: &Lane, turn: Turn, latest: &mut Option<Arc<SaltedLane>>) -> Self {
+    pub(super) fn new(lane: &Lane, turn: Turn, latest: &mut Option<Arc<HashedLane>>) -> Self {
         latest.take_if(|latest| latest.lane != *lane);
-        let salted = || Arc::new(SaltedLane { lane: lane.clone(), salt: lane.salt() });
-        Self { lane: Arc::clone(latest.get_or_insert_with(salted)), turn, jobs: Jobs::Empty }
+        let salted = || Arc::new(HashedLane { lane: lane.clone(), salt: lane.salt() });
+        Self { lane: Arc::clone(latest.get_or_insert_with(salted)), turn, jobs: SmallJobMap::Empty }
     }
 
     pub(in crate::queue) fn lane(&self) -> &Lane {
         &self.lane.lane
     }
 
-    pub(in crate::queue) fn next_offer(&self) -> Option<Offer> {
+    pub(in crate::queue) fn next_startable_job(&self) -> Option<StartableJob> {
         let (sequence, job) = self.jobs.get_min()?;
         let position = Position { rank: self.lane().rank, turn: self.turn, sequence: *sequence };
-        Some(Offer { position, job: *job, lane: Arc::clone(&self.lane) })
+        Some(StartableJob { position, job: *job, lane: Arc::clone(&self.lane) })
     }
 
     fn first_sequence(&self) -> Option<u64> {
@@ -56,13 +56,13 @@ impl GroupLine {
 
 /// A job that a group may start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct Offer {
+pub(in crate::queue) struct StartableJob {
     pub(in crate::queue) position: Position,
     pub(in crate::queue) job: JobId,
-    lane: Arc<SaltedLane>,
+    lane: Arc<HashedLane>,
 }
 
-impl Offer {
+impl StartableJob {
     pub(super) fn lane(&self) -> &Lane {
         &self.lane.lane
     }
@@ -92,14 +92,14 @@ pub(in crate::queue) enum GroupLines {
     Empty,
     Single(GroupLine),
     /// Used only if the other forms do not suffice, so that equal contents compare equal.
-    Mixed(Box<Mixed>),
+    Mixed(Box<MultiLaneJobs>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Mixed {
+pub(in crate::queue) struct MultiLaneJobs {
     /// The jobs that keep their order. The index is maintained under any rules, so that switching
     /// order on takes constant time.
-    order: Jobs,
+    order: SmallJobMap,
     lines: Ordered<Lane, GroupLine>,
     /// The lane of each line, by the sequence number of its first job.
     fronts: Ordered<u64, Lane>,
@@ -134,8 +134,8 @@ impl GroupLines {
     }
 
     /// Returns the jobs that keep their order.
-    pub(in crate::queue) fn jobs_in_order(&self) -> &Jobs {
-        static NONE: Jobs = Jobs::Empty;
+    pub(in crate::queue) fn jobs_in_order(&self) -> &SmallJobMap {
+        static NONE: SmallJobMap = SmallJobMap::Empty;
         match self {
             Self::Empty => &NONE,
             Self::Single(line) => &line.jobs,
@@ -153,7 +153,7 @@ impl GroupLines {
     }
 
     /// Returns the contribution of the turns to the digest.
-    pub(super) fn turns_digest(&self) -> u128 {
+    pub(super) fn round_robin_digest(&self) -> u128 {
         match self {
             Self::Empty => 0,
             Self::Single(line) => line.digest_hash(),
@@ -169,7 +169,7 @@ impl GroupLines {
         }
         match (&mut *self, &job.lane) {
             (Self::Empty, Some(lane)) => {
-                let jobs = Jobs::One((job.sequence, job.id));
+                let jobs = SmallJobMap::One((job.sequence, job.id));
                 *self = Self::Single(GroupLine { jobs, ..new_line(lane) });
             }
             (Self::Single(line), Some(lane)) if line.lane() == lane => {
@@ -177,7 +177,7 @@ impl GroupLines {
             }
             (Self::Mixed(mixed), _) => mixed.add(job, new_line),
             (Self::Empty | Self::Single(_), _) => {
-                let mut mixed = Mixed::default();
+                let mut mixed = MultiLaneJobs::default();
                 if let Self::Single(line) = std::mem::take(self) {
                     mixed.order = line.jobs.clone();
                     mixed.put(line);
@@ -225,7 +225,7 @@ impl GroupLines {
     }
 }
 
-impl Mixed {
+impl MultiLaneJobs {
     fn add(&mut self, job: &PendingJob, new_line: impl FnOnce(&Lane) -> GroupLine) {
         self.order.insert(job.sequence, job.id);
         let Some(lane) = &job.lane else { return };
@@ -290,7 +290,7 @@ mod tests {
             let order = lines.jobs_in_order().iter().map(|(sequence, _)| *sequence);
             assert!(order.eq((0..6).filter(is_kept).map(u64::from)), "{set:b}");
             let first = (0..6).find(is_kept).map(job).filter(|job| job.lane.is_some());
-            let offer = lines.line_of_first_ordered_job().and_then(GroupLine::next_offer);
+            let offer = lines.line_of_first_ordered_job().and_then(GroupLine::next_startable_job);
             assert_eq!(offer.map(|offer| offer.job), first.map(|job| job.id), "{set:b}");
         }
     }

@@ -50,7 +50,7 @@ type Rank<'a> = (Reverse<u64>, &'a GroupKey);
 
 /// The size of an entry before and after a change. A missing entry has the size 0.
 #[derive(Clone, Copy)]
-struct Resized {
+struct SizeChange {
     before: u64,
     after: u64,
 }
@@ -189,7 +189,7 @@ impl<V: Clone> Node<V> {
         len: &mut usize,
         create: impl FnOnce() -> V,
         change: impl FnOnce(&mut V) -> Option<u64>,
-    ) -> Resized {
+    ) -> SizeChange {
         let children = match self {
             Self::Leaf(values) => return change_value(values, key, len, create, change),
             Self::Branch(children) => children,
@@ -206,7 +206,7 @@ impl<V: Clone> Node<V> {
         } else if inner.before == before {
             entry.size = child.largest_size();
         }
-        let resized = Resized { before, after: entry.size };
+        let resized = SizeChange { before, after: entry.size };
         if let Some(right) = child.split() {
             entry.size = child.largest_size();
             insert(children, at + 1, right.into_entry());
@@ -268,7 +268,7 @@ fn change_value<V: Clone>(
     len: &mut usize,
     create: impl FnOnce() -> V,
     change: impl FnOnce(&mut V) -> Option<u64>,
-) -> Resized {
+) -> SizeChange {
     let at = find(values, key).unwrap_or_else(|at| {
         insert(values, at, Entry { key: key.clone(), size: 0, item: Arc::new(create()) });
         *len += 1;
@@ -276,7 +276,7 @@ fn change_value<V: Clone>(
     });
     let value = values.get_mut(at).expect("the value was found or inserted");
     let size = change(Arc::make_mut(&mut value.item));
-    let resized = Resized { before: value.size, after: size.unwrap_or(0) };
+    let resized = SizeChange { before: value.size, after: size.unwrap_or(0) };
     value.size = resized.after;
     if size.is_none() {
         values.remove(at);

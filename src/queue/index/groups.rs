@@ -16,7 +16,7 @@ use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::group_key::GroupKey;
-use crate::queue::index::group_lines::{GroupLine, GroupLines, Offer, PendingJob};
+use crate::queue::index::group_lines::{GroupLine, GroupLines, PendingJob, StartableJob};
 use crate::queue::index::group_tree::GroupTree;
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::job::Job;
@@ -125,7 +125,7 @@ impl PackedState {
     }
 
     /// Returns the state if it has a rate or a hold.
-    fn state_if_timed(&self) -> Option<&GroupState> {
+    fn state_if_rate_or_hold(&self) -> Option<&GroupState> {
         match self {
             Self::Untimed { .. } => None,
             Self::Timed(state) => Some(state),
@@ -133,11 +133,11 @@ impl PackedState {
     }
 
     fn wake_ms(&self) -> Option<Millis> {
-        self.state_if_timed()?.wake_ms()
+        self.state_if_rate_or_hold()?.wake_ms()
     }
 
     /// Returns whether this state is untimed, and the rules would not change it.
-    fn is_untimed_and_up_to_date(&self, rules: GroupRules) -> bool {
+    fn is_current_without_timers(&self, rules: GroupRules) -> bool {
         rules.rate.is_none()
             && *self == Self::Untimed { limit: rules.limit, ordered: rules.ordered }
     }
@@ -235,7 +235,7 @@ impl Group {
 
     /// Returns how many more jobs may start now under the queue's current rules.
     pub(in crate::queue) fn starts_allowed_now(&self, rules: GroupRules, now: Millis) -> u64 {
-        if self.state.is_untimed_and_up_to_date(rules) {
+        if self.state.is_current_without_timers(rules) {
             return rules
                 .limit
                 .map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active_count()));
@@ -255,7 +255,7 @@ impl Group {
     }
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
-    pub(in crate::queue) fn is_offered_lane(&self, lane: &Lane) -> bool {
+    pub(in crate::queue) fn is_schedulable_lane(&self, lane: &Lane) -> bool {
         self.lines.iter().take(OFFERS_MAX).any(|line| line.lane() == lane)
     }
 
@@ -271,7 +271,7 @@ impl Group {
 
     /// Brings the group under the queue's current rules.
     pub(in crate::queue) fn apply_rules(&mut self, rules: GroupRules, now: Millis) {
-        if self.state.is_untimed_and_up_to_date(rules) {
+        if self.state.is_current_without_timers(rules) {
             return;
         }
         let mut state = self.state().with_rules(rules, now);
@@ -305,7 +305,7 @@ impl Group {
 
     /// Counts a start against the rate limit, and moves the job's line to the back.
     pub(in crate::queue) fn record_job_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
-        if let Some(state) = self.state.state_if_timed() {
+        if let Some(state) = self.state.state_if_rate_or_hold() {
             self.set_state(state.with_changed_limits(|limiter| limiter.started(now)));
         }
         if !is_planted(Bug::GroupKeepsTurn) {
@@ -341,16 +341,22 @@ impl Group {
         self.set_state(state);
     }
 
-    fn startable_lines(&self) -> Offered {
+    fn startable_jobs(&self) -> StartableJobs {
         let (limit, is_ordered) = self.state.limit();
         let is_full = limit.is_some_and(|limit| self.active_count() >= u64::from(limit));
         if is_full || self.state.wake_ms().is_some() {
-            Offered::Few(None)
+            StartableJobs::Few(None)
         } else if is_ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
-            Offered::Few(self.lines.line_of_first_ordered_job().and_then(GroupLine::next_offer))
+            StartableJobs::Few(
+                self.lines.line_of_first_ordered_job().and_then(GroupLine::next_startable_job),
+            )
         } else {
-            Offered::Many(
-                self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::next_offer).collect(),
+            StartableJobs::Many(
+                self.lines
+                    .iter()
+                    .take(OFFERS_MAX)
+                    .filter_map(GroupLine::next_startable_job)
+                    .collect(),
             )
         }
     }
@@ -364,14 +370,14 @@ impl Group {
             state.rests && !is_planted(Bug::GroupRateForgotten) || state.held_until_ms.is_some()
         };
         self.unfinished_count() + self.stopping_count() == 0
-            && !self.state.state_if_timed().is_some_and(has_timer)
+            && !self.state.state_if_rate_or_hold().is_some_and(has_timer)
     }
 
     fn summary(&self) -> Summary {
         if self.is_unused() {
             return Summary::default();
         }
-        let factor = self.lines.turns_digest().wrapping_add(1);
+        let factor = self.lines.round_robin_digest().wrapping_add(1);
         Summary { size: Some(self.unfinished_count()), state: self.state.clone(), factor }
     }
 }
@@ -383,12 +389,12 @@ struct Summary {
     /// The number of unfinished jobs.
     size: Option<u64>,
     state: PackedState,
-    /// The group's contribution to the digest is its [`salt`] times this factor.
+    /// The group's contribution to the digest is its [`group_digest_seed`] times this factor.
     factor: u128,
 }
 
 /// Hashes a group's name and state. The hash is odd, so that it can multiply the turns.
-fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
+fn group_digest_seed(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
     let GroupState { rules, next_start_us, rests, held_until_ms } = state;
     let mut fold = Fold::new(b'g');
     fold.bytes(queue.as_str().as_bytes()).bytes(name.as_str().as_bytes());
@@ -398,14 +404,14 @@ fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
 }
 
 /// The jobs that a group offers.
-pub(super) enum Offered {
+pub(super) enum StartableJobs {
     /// The usual case, which needs no allocation.
-    Few(Option<Offer>),
-    Many(Vec<Offer>),
+    Few(Option<StartableJob>),
+    Many(Vec<StartableJob>),
 }
 
-impl Offered {
-    pub(super) fn as_slice(&self) -> &[Offer] {
+impl StartableJobs {
+    pub(super) fn as_slice(&self) -> &[StartableJob] {
         match self {
             Self::Few(offer) => offer.as_slice(),
             Self::Many(offers) => offers,
@@ -414,9 +420,9 @@ impl Offered {
 }
 
 /// A group's offers before and after a change.
-pub(super) struct Offers {
-    pub(super) before: Offered,
-    pub(super) after: Offered,
+pub(super) struct StartableChange {
+    pub(super) before: StartableJobs,
+    pub(super) after: StartableJobs,
 }
 
 /// All groups.
@@ -463,7 +469,7 @@ impl Groups {
         self.timers.get_min().map(|(timer, ())| timer)
     }
 
-    pub(in crate::queue) fn sweeps(&self) -> &OrdMap<QueueName, Option<GroupName>> {
+    pub(in crate::queue) fn rule_update_cursors(&self) -> &OrdMap<QueueName, Option<GroupName>> {
         &self.sweeps
     }
 
@@ -482,7 +488,7 @@ impl Groups {
         queue: &QueueName,
         name: &GroupName,
         change: impl FnOnce(&mut Group),
-    ) -> Offers {
+    ) -> StartableChange {
         #[cfg(test)]
         crate::queue::step_counter::count_one_step();
         let groups = match self.queues.get_mut(queue) {
@@ -490,11 +496,12 @@ impl Groups {
             None => self.queues.entry(queue.clone()).or_default(),
         };
         let (mut before, mut after) = (Summary::default(), Summary::default());
-        let mut offers = Offers { before: Offered::Few(None), after: Offered::Few(None) };
+        let mut offers =
+            StartableChange { before: StartableJobs::Few(None), after: StartableJobs::Few(None) };
         let observed_change = |group: &mut Group| {
-            (before, offers.before) = (group.summary(), group.startable_lines());
+            (before, offers.before) = (group.summary(), group.startable_jobs());
             change(group);
-            (after, offers.after) = (group.summary(), group.startable_lines());
+            (after, offers.after) = (group.summary(), group.startable_jobs());
             after.size
         };
         groups.change(&GroupKey::new(name), || Group::new(name), observed_change);
@@ -506,7 +513,7 @@ impl Groups {
         // Most changes keep the state, and then need at most one hash.
         let record = |state: &PackedState, factor: u128| match factor {
             0 => 0,
-            _ => salt(queue, name, state.unpack()).wrapping_mul(factor),
+            _ => group_digest_seed(queue, name, state.unpack()).wrapping_mul(factor),
         };
         if before.state == after.state {
             self.sum.add(record(&after.state, after.factor.wrapping_sub(before.factor)));
@@ -520,20 +527,24 @@ impl Groups {
     }
 
     /// Starts or moves a queue's sweep, so that it continues after the group `last`.
-    pub(in crate::queue) fn set_sweep(&mut self, queue: &QueueName, last: Option<GroupName>) {
-        self.end_sweep(queue);
-        self.sum.add(sweep_hash(queue, last.as_ref()));
+    pub(in crate::queue) fn set_rule_update_cursor(
+        &mut self,
+        queue: &QueueName,
+        last: Option<GroupName>,
+    ) {
+        self.finish_rule_update(queue);
+        self.sum.add(rule_update_hash(queue, last.as_ref()));
         self.sweeps.insert(queue.clone(), last);
     }
 
-    fn end_sweep(&mut self, queue: &QueueName) {
+    fn finish_rule_update(&mut self, queue: &QueueName) {
         if let Some(last) = self.sweeps.remove(queue) {
-            self.sum.take(sweep_hash(queue, last.as_ref()));
+            self.sum.take(rule_update_hash(queue, last.as_ref()));
         }
     }
 
     /// Advances the first sweep by at most `max` groups, and returns those groups.
-    pub(in crate::queue) fn advance_sweep(
+    pub(in crate::queue) fn advance_rule_update(
         &mut self,
         max: usize,
     ) -> Option<(QueueName, Vec<GroupName>)> {
@@ -543,14 +554,14 @@ impl Groups {
             groups.iter_after(last.as_ref()).take(max).map(|group| group.name.clone()).collect()
         });
         match names.len() < max {
-            true => self.end_sweep(&queue),
-            false => self.set_sweep(&queue, names.last().cloned()),
+            true => self.finish_rule_update(&queue),
+            false => self.set_rule_update_cursor(&queue, names.last().cloned()),
         }
         Some((queue, names))
     }
 }
 
-fn sweep_hash(queue: &QueueName, last: Option<&GroupName>) -> u128 {
+fn rule_update_hash(queue: &QueueName, last: Option<&GroupName>) -> u128 {
     let last = last.map_or("", GroupName::as_str);
     Fold::new(b'G').bytes(queue.as_str().as_bytes()).bytes(last.as_bytes()).finish()
 }

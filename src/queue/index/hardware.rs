@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Work};
-use crate::queue::index::resources::Room;
+use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::workers::Worker;
 use crate::types::{Tag, WorkerId};
 
 /// The workers that have the same slots and the same amounts of resources.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Model {
+pub(in crate::queue) struct HardwareProfile {
     /// By name.
     pub(in crate::queue) workers: Vec<WorkerId>,
     works: BTreeSet<Work>,
     tags: BTreeSet<Tag>,
 }
 
-impl Model {
+impl HardwareProfile {
     /// Returns `false` if none of the workers can run jobs of this class.
     pub(in crate::queue) fn may_run(&self, class: &Class) -> bool {
         self.works.contains(&class.work)
@@ -27,15 +27,17 @@ impl Model {
 
 /// The models, and the names of their resources. This changes only when a worker comes or goes.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Hardware {
-    models: BTreeMap<Room, Model>,
+pub(in crate::queue) struct HardwareIndex {
+    models: BTreeMap<WorkerCapacity, HardwareProfile>,
     names: BTreeSet<String>,
 }
 
-impl Hardware {
+impl HardwareIndex {
     /// Takes each worker with its capacity, in the order of their names.
-    pub(in crate::queue) fn new<'a>(workers: impl Iterator<Item = (&'a Worker, Room)>) -> Self {
-        let mut models = BTreeMap::<Room, Model>::new();
+    pub(in crate::queue) fn new<'a>(
+        workers: impl Iterator<Item = (&'a Worker, WorkerCapacity)>,
+    ) -> Self {
+        let mut models = BTreeMap::<WorkerCapacity, HardwareProfile>::new();
         for (worker, capacity) in workers {
             let model = models.entry(capacity).or_default();
             model.workers.push(worker.id.clone());
@@ -43,11 +45,15 @@ impl Hardware {
             model.tags.extend(worker.tags.as_slice().iter().cloned());
         }
         let mut names = BTreeSet::new();
-        names.extend(models.keys().flat_map(Room::amounts).map(|(name, _)| name.to_owned()));
+        names.extend(
+            models.keys().flat_map(WorkerCapacity::amounts).map(|(name, _)| name.to_owned()),
+        );
         Self { models, names }
     }
 
-    pub(in crate::queue) fn models(&self) -> impl Iterator<Item = (&Room, &Model)> {
+    pub(in crate::queue) fn profiles(
+        &self,
+    ) -> impl Iterator<Item = (&WorkerCapacity, &HardwareProfile)> {
         self.models.iter()
     }
 

@@ -7,11 +7,13 @@ use imbl::OrdMap;
 use crate::jobs::groups::{ExceptionChange, GroupRules};
 use crate::jobs::job::Status;
 use crate::queue::digest::Sum;
-use crate::queue::index::group_lines::{GroupLine, SaltedLane};
-use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
-use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, Reach, ReadyLines, Turn};
-use crate::queue::index::resources::Sizes;
-use crate::queue::index::results::Results;
+use crate::queue::index::group_lines::{GroupLine, HashedLane};
+use crate::queue::index::groups::{Group, GroupState, Groups, Member, StartableChange};
+use crate::queue::index::ready_lines::{
+    Fronts, GroupFront, Lane, Line, ReadyLines, Turn, WorkerFilter,
+};
+use crate::queue::index::resources::JobSizeCounts;
+use crate::queue::index::results::RetainedResults;
 use crate::queue::index::sharing::array_places::ArrayPlaces;
 use crate::queue::index::sharing::group_exceptions::GroupExceptions;
 use crate::queue::index::sharing::owned_jobs::OwnedJobs;
@@ -73,18 +75,18 @@ pub struct Indexes {
     arrays: ArrayPlaces,
     owned: OwnedJobs,
     /// See [`GroupLine::new`].
-    latest_lane: Memo<Option<Arc<SaltedLane>>>,
+    latest_lane: Memo<Option<Arc<HashedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
     dates: Ordered<(Millis, JobId), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
     suspects: RunningSuspects,
-    sizes: Sizes,
+    sizes: JobSizeCounts,
     tasks: TaskCounts,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
     dead_by_sequence: Ordered<u64, JobId>,
-    results: Results,
+    results: RetainedResults,
     queues: OrdMap<QueueName, Queue>,
     ended: OrdMap<QueueName, Ended>,
     touched: Vec<QueueName>,
@@ -102,7 +104,7 @@ pub struct Indexes {
 }
 
 impl Indexes {
-    pub(in crate::queue) fn sizes(&self) -> &Sizes {
+    pub(in crate::queue) fn sizes(&self) -> &JobSizeCounts {
         &self.sizes
     }
 
@@ -171,7 +173,7 @@ impl Indexes {
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
-            (status, Some(_)) if job.retaining_reader_id().is_some() => {
+            (status, Some(_)) if job.retaining_dependent_id().is_some() => {
                 if status == Status::Failed {
                     self.dead_ids.insert(job.id, ());
                 }
@@ -189,7 +191,7 @@ impl Indexes {
             }
         }
         if let (Some(retaining), Some(ending)) = (retains, &job.ending)
-            && job.retaining_reader_id().is_none()
+            && job.retaining_dependent_id().is_none()
         {
             self.touch(&job.queue);
             if retaining.has(ending.order) {
@@ -241,7 +243,7 @@ impl Indexes {
         [first(&self.finished), first(&self.dead)].into_iter().flatten().min()
     }
 
-    pub(in crate::queue) fn results(&self) -> &Results {
+    pub(in crate::queue) fn results(&self) -> &RetainedResults {
         &self.results
     }
 
@@ -282,7 +284,7 @@ impl Indexes {
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
-            (_, Some(_)) if job.retaining_reader_id().is_some() => {
+            (_, Some(_)) if job.retaining_dependent_id().is_some() => {
                 self.dead_ids.remove(&job.id);
             }
             (Status::Failed, Some(ending)) => {
@@ -356,7 +358,8 @@ impl Indexes {
         }
         let (rules, ready) = (self.rules_of_group(&job.queue, name), &self.ready);
         let Memo(latest_lane) = &mut self.latest_lane;
-        let new_line = |lane: &Lane| GroupLine::new(lane, ready.newcomer_turn(lane), latest_lane);
+        let new_line =
+            |lane: &Lane| GroupLine::new(lane, ready.turn_for_new_group(lane), latest_lane);
         let offers = self.groups.change(&job.queue, name, |group| {
             group.apply_rules(rules, now);
             before.iter().for_each(|member| group.remove(member));
@@ -369,7 +372,7 @@ impl Indexes {
                 group.record_job_start(lane, ready.next_turn(), now);
             }
         });
-        self.update_group_offers(&job.queue, name, &offers);
+        self.update_startable_jobs(&job.queue, name, &offers);
     }
 
     /// Brings a group under its queue's current rules, and then changes it.
@@ -385,11 +388,16 @@ impl Indexes {
             group.apply_rules(rules, now);
             change(group);
         });
-        self.update_group_offers(queue, name, &offers);
+        self.update_startable_jobs(queue, name, &offers);
     }
 
     /// Adds the new offers first, so that a line keeps its turn if its only offer is replaced.
-    fn update_group_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
+    fn update_startable_jobs(
+        &mut self,
+        name: &QueueName,
+        group: &GroupName,
+        offers: &StartableChange,
+    ) {
         let (before, after) = (offers.before.as_slice(), offers.after.as_slice());
         let mut sized =
             after.iter().filter(|offer| !offer.lane().size.is_one_slot_without_needs()).peekable();
@@ -444,19 +452,19 @@ impl Indexes {
         self.queues.get(name).filter(|queue| queue.rules.is_some())
     }
 
-    /// Starts or moves the sweep of a queue's groups. See [`Groups::set_sweep`].
-    pub(in crate::queue) fn set_sweep_cursor(
+    /// Starts or moves the sweep of a queue's groups. See [`Groups::set_rule_update_cursor`].
+    pub(in crate::queue) fn set_group_rule_update_cursor(
         &mut self,
         queue: &QueueName,
         last: Option<GroupName>,
     ) {
-        self.groups.set_sweep(queue, last);
+        self.groups.set_rule_update_cursor(queue, last);
     }
 
     /// Brings at most `max` groups under their queues' current rules.
     pub(in crate::queue) fn apply_rules_to_groups(&mut self, mut max: usize, now: Millis) {
         while max > 0
-            && let Some((queue, names)) = self.groups.advance_sweep(max)
+            && let Some((queue, names)) = self.groups.advance_rule_update(max)
         {
             max -= names.len().max(1);
             names.iter().for_each(|name| self.change_group(&queue, name, now, |_| {}));
@@ -464,13 +472,13 @@ impl Indexes {
     }
 
     /// Moves the queue of a job that has just started to the back of the rotation.
-    pub(in crate::queue) fn rotate_after_start(
+    pub(in crate::queue) fn advance_round_robin(
         &mut self,
         job: &Job,
-        reach: impl FnOnce() -> Reach,
+        reach: impl FnOnce() -> WorkerFilter,
     ) {
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
-        self.ready.take_turn(&job.lane(), queue, job.group().is_some(), reach);
+        self.ready.rotate_round_robin(&job.lane(), queue, job.group().is_some(), reach);
     }
 
     /// Sets a group's state from an image.
@@ -481,7 +489,7 @@ impl Indexes {
         state: GroupState,
     ) {
         let offers = self.groups.change(queue, name, |group| group.set_state(state));
-        self.update_group_offers(queue, name, &offers);
+        self.update_startable_jobs(queue, name, &offers);
     }
 
     /// Sets the number of starts from an image.
@@ -504,7 +512,7 @@ impl Indexes {
         turn: Turn,
     ) {
         let offers = self.groups.change(&lane.queue, name, |group| group.set_turn(lane, turn));
-        self.update_group_offers(&lane.queue, name, &offers);
+        self.update_startable_jobs(&lane.queue, name, &offers);
     }
 
     /// Changes a queue's rules. An empty rule set is dropped.

@@ -72,12 +72,12 @@ pub struct Lane {
 
 /// What decides which lines of a queue a worker serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Reach {
+pub(in crate::queue) struct WorkerFilter {
     pub(in crate::queue) tags: Tags,
     pub(in crate::queue) is_dedicated: bool,
 }
 
-impl Reach {
+impl WorkerFilter {
     /// Returns whether a worker that serves `served` also serves another lane of the same queue.
     pub(in crate::queue) fn also_serves_lane(&self, served: &Lane, other: &Lane) -> bool {
         other.class.work == served.class.work
@@ -121,7 +121,7 @@ impl Lane {
 
     /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
     /// Other jobs must not starve suspects, and small jobs must not starve large ones.
-    pub(in crate::queue) fn can_consume_turn_of(&self, other: &Self, is_wide: bool) -> bool {
+    pub(in crate::queue) fn shares_round_robin_with(&self, other: &Self, is_wide: bool) -> bool {
         let has_size = other.size.is_one_slot_without_needs()
             || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
             || is_planted(Bug::SmallJobsUseTurn);
@@ -129,7 +129,7 @@ impl Lane {
     }
 
     /// Returns this lane for jobs that are not suspects, and then for suspects.
-    pub(in crate::queue) fn with_and_without_suspects(self) -> [Self; 2] {
+    pub(in crate::queue) fn normal_and_suspect_lanes(self) -> [Self; 2] {
         [Self { is_suspect: false, ..self.clone() }, Self { is_suspect: true, ..self }]
     }
 
@@ -167,7 +167,7 @@ impl Turn {
     /// Returns the turn of a newcomer, if `self` belongs to the latest start. A newcomer goes ahead
     /// of that start's owner and behind everyone else. It therefore gets the next slot from a
     /// single flood, but a stream of newcomers starves no one.
-    fn for_newcomer(self) -> Self {
+    fn for_new_participant(self) -> Self {
         Self(self.0 & !1)
     }
 
@@ -289,7 +289,7 @@ impl ReadyLines {
 
     /// Returns the lines of one queue, priority and class, from `first` on, whose jobs need no
     /// resources other than `names`. The other lines cost nothing each.
-    pub(in crate::queue) fn lines_needing_only(
+    pub(in crate::queue) fn lines_within_resources(
         &self,
         first: &Lane,
         names: &BTreeSet<String>,
@@ -352,8 +352,8 @@ impl ReadyLines {
     }
 
     /// Returns the turn of a group that joins a line now.
-    pub(in crate::queue) fn newcomer_turn(&self, lane: &Lane) -> Turn {
-        self.lines.get(lane).map_or(Turn::for_start(self.starts), Line::turn).for_newcomer()
+    pub(in crate::queue) fn turn_for_new_group(&self, lane: &Lane) -> Turn {
+        self.lines.get(lane).map_or(Turn::for_start(self.starts), Line::turn).for_new_participant()
     }
 
     /// Adds a job that has no group.
@@ -376,7 +376,7 @@ impl ReadyLines {
         }
         self.change(lane, queue, IfMissing::Create, |line| {
             if line.jobs.is_empty() {
-                line.ungrouped_turn = line.turn.for_newcomer();
+                line.ungrouped_turn = line.turn.for_new_participant();
             }
             line.jobs.insert(sequence, id);
         });
@@ -423,13 +423,13 @@ impl ReadyLines {
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
-    /// [`Lane::can_consume_turn_of`] has the exceptions.
-    pub(in crate::queue) fn take_turn(
+    /// [`Lane::shares_round_robin_with`] has the exceptions.
+    pub(in crate::queue) fn rotate_round_robin(
         &mut self,
         lane: &Lane,
         queue: &mut Queue,
         is_grouped: bool,
-        reach: impl FnOnce() -> Reach,
+        reach: impl FnOnce() -> WorkerFilter,
     ) {
         let turn = self.next_turn();
         self.starts += 1;
@@ -453,7 +453,7 @@ impl ReadyLines {
 
     /// Returns the lanes whose turn a start from `lane` on a worker with this reach uses up. To
     /// bound the work, a wide queue omits the lanes of other classes with several tags or a size.
-    fn lanes_sharing_turn(&self, lane: &Lane, queue: &Queue, reach: &Reach) -> Vec<Lane> {
+    fn lanes_sharing_turn(&self, lane: &Lane, queue: &Queue, reach: &WorkerFilter) -> Vec<Lane> {
         let work = &lane.class.work;
         let first = |tags| {
             Lane::min_key_for_class(
@@ -467,18 +467,20 @@ impl ReadyLines {
             let plain = single.chain([Tags::default(), lane.class.tags.clone()]).map(first);
             let own = (!lane.size.is_one_slot_without_needs()).then(|| {
                 let names = lane.size.needs.iter().map(|(name, _)| name.to_owned()).collect_set();
-                self.lines_needing_only(&first(lane.class.tags.clone()), &names)
+                self.lines_within_resources(&first(lane.class.tags.clone()), &names)
             });
             let own = own.into_iter().flatten().map(|(other, _)| other.clone());
-            let all = plain.flat_map(Lane::with_and_without_suspects).chain(own);
+            let all = plain.flat_map(Lane::normal_and_suspect_lanes).chain(own);
             return all
-                .filter(|it| lane.can_consume_turn_of(it, true) && reach.also_serves_lane(lane, it))
+                .filter(|it| {
+                    lane.shares_round_robin_with(it, true) && reach.also_serves_lane(lane, it)
+                })
                 .collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes =
             lanes.filter(|other| other.rank == lane.rank && reach.also_serves_lane(lane, other));
-        lanes.filter(|other| lane.can_consume_turn_of(other, false)).cloned().collect()
+        lanes.filter(|other| lane.shares_round_robin_with(other, false)).cloned().collect()
     }
 
     /// Sets the number of starts from an image.
@@ -509,7 +511,7 @@ impl ReadyLines {
             (None, IfMissing::Skip) => return,
             (None, IfMissing::Create) => {
                 self.update_line_count(lane, queue, true);
-                let turn = Turn::for_start(self.starts).for_newcomer();
+                let turn = Turn::for_start(self.starts).for_new_participant();
                 self.lines.entry(lane.clone()).or_insert(Line::new(lane, turn))
             }
         };
@@ -560,7 +562,7 @@ impl ReadyLines {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
             classes.map(|class| Lane::min_key_for_class(name.clone(), rank, class))
         });
-        let untagged = untagged.flat_map(Lane::with_and_without_suspects);
+        let untagged = untagged.flat_map(Lane::normal_and_suspect_lanes);
         let untagged = untagged.filter_map(|lane| {
             let front = self.lines.get(&lane)?.front;
             Some((lane, front))

@@ -24,7 +24,7 @@ impl InputUse {
         match job.status {
             _ if !job.has_inputs() => Self::Done,
             Status::Pending | Status::Running => Self::Unfinished,
-            Status::Failed if job.retaining_reader_id().is_none() => Self::Failed,
+            Status::Failed if job.retaining_dependent_id().is_none() => Self::Failed,
             Status::Failed | Status::Completed | Status::Cancelled => Self::Done,
         }
     }
@@ -161,11 +161,7 @@ impl Relations {
     }
 
     /// Records a reader's use of the jobs that are retained for it, or `None` if there are none.
-    pub(in crate::queue) fn set_reader_input_use(
-        &mut self,
-        reader: JobId,
-        usage: Option<InputUse>,
-    ) {
+    pub(in crate::queue) fn set_input_use(&mut self, reader: JobId, usage: Option<InputUse>) {
         insert_or_remove(
             &mut self.failed_readers,
             reader,
@@ -178,19 +174,19 @@ impl Relations {
         );
     }
 
-    pub(in crate::queue) fn set_has_orphans(&mut self, array: JobId, has_orphans: bool) {
+    pub(in crate::queue) fn set_has_orphaned_elements(&mut self, array: JobId, has_orphans: bool) {
         insert_or_remove(&mut self.arrays_with_orphans, array, has_orphans.then_some(()));
     }
 
-    pub(in crate::queue) fn first_array_with_orphans(&self) -> Option<JobId> {
+    pub(in crate::queue) fn array_with_orphaned_elements(&self) -> Option<JobId> {
         self.arrays_with_orphans.get_min().map(|(id, ())| *id)
     }
 
-    pub(in crate::queue) fn first_failed_reader(&self) -> Option<JobId> {
+    pub(in crate::queue) fn first_failed_dependent(&self) -> Option<JobId> {
         self.failed_readers.get_min().map(|(id, ())| *id)
     }
 
-    pub(in crate::queue) fn first_finished_reader(&self) -> Option<JobId> {
+    pub(in crate::queue) fn first_finished_dependent(&self) -> Option<JobId> {
         self.finished_readers.get_min().map(|(id, ())| *id)
     }
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::resources::{Needs, Resource, Resources, Selection, Size};
 use crate::queue::digest::{Fold, Sum};
-use crate::queue::index::hardware::Hardware;
-use crate::queue::index::skyline::Point;
+use crate::queue::index::hardware::HardwareIndex;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::job::Job;
 use crate::queue::memo::Memo;
 use crate::types::{Fence, JobId, WorkerId};
@@ -54,14 +54,14 @@ fn accounted_bytes(resources: &Resources) -> u64 {
 
 /// The sum of the grants of one worker name. No number in a map is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Allocated {
+struct AllocatedTotals {
     extra_slots: u32,
     amounts: BTreeMap<String, u64>,
     /// The number of holders, by resource and device.
     devices: BTreeMap<(String, String), u64>,
 }
 
-impl Allocated {
+impl AllocatedTotals {
     fn count(&mut self, grant: &Grant, is_added: bool) {
         fn adjust_count<K: Ord + Clone>(
             all: &mut BTreeMap<K, u64>,
@@ -126,15 +126,16 @@ pub(in crate::queue) enum ResourceRecord {
 pub(crate) struct Allocations {
     offers: OrdMap<WorkerId, Arc<Resources>>,
     grants: OrdMap<JobId, Arc<Grant>>,
-    held: OrdMap<WorkerId, Arc<Allocated>>,
-    /// Dropped by [`Allocations::set_offer`], which is called whenever a process comes or goes.
-    hardware: Memo<Arc<OnceLock<Hardware>>>,
+    held: OrdMap<WorkerId, Arc<AllocatedTotals>>,
+    /// Dropped by [`Allocations::set_declared_resources`], which is called whenever a process comes
+    /// or goes.
+    hardware: Memo<Arc<OnceLock<HardwareIndex>>>,
     bytes: u64,
     sum: Sum,
 }
 
 impl Allocations {
-    pub(crate) fn offer_of(&self, worker: &WorkerId) -> Option<&Resources> {
+    pub(crate) fn declared_resources_of(&self, worker: &WorkerId) -> Option<&Resources> {
         self.offers.get(worker).map(|offer| &**offer)
     }
 
@@ -143,11 +144,14 @@ impl Allocations {
         self.offers.iter().map(|(worker, offer)| (worker, &**offer))
     }
 
-    pub(in crate::queue) fn hardware(&self, compute: impl FnOnce() -> Hardware) -> &Hardware {
+    pub(in crate::queue) fn hardware(
+        &self,
+        compute: impl FnOnce() -> HardwareIndex,
+    ) -> &HardwareIndex {
         self.hardware.0.get_or_init(compute)
     }
 
-    pub(in crate::queue) fn set_offer(&mut self, worker: &WorkerId, offer: Resources) {
+    pub(in crate::queue) fn set_declared_resources(&mut self, worker: &WorkerId, offer: Resources) {
         self.hardware = Memo::default();
         if let Some(former) = self.offers.remove(worker) {
             self.sum.take(digest_hash(Fold::new(b'O'), worker, &former));
@@ -178,15 +182,18 @@ impl Allocations {
 
     /// Returns the free part of every resource that a worker offers.
     pub(crate) fn free(&self, worker: &WorkerId) -> Resources {
-        let nothing = Allocated::default();
+        let nothing = AllocatedTotals::default();
         let held = self.held.get(worker).map_or(&nothing, |held| held);
-        let offered = self.offer_of(worker).into_iter().flat_map(Resources::iter);
+        let offered = self.declared_resources_of(worker).into_iter().flat_map(Resources::iter);
         offered.map(|(name, resource)| (name.to_owned(), held.free(name, resource))).collect()
     }
 
     /// Returns the amounts of [`Allocations::free`], with this many slots.
-    pub(in crate::queue) fn free_capacity(&self, worker: &WorkerId, slots: u32) -> Room {
-        let mut room = Room::new(slots, self.offer_of(worker).unwrap_or(&Resources::NONE));
+    pub(in crate::queue) fn free_capacity(&self, worker: &WorkerId, slots: u32) -> WorkerCapacity {
+        let mut room = WorkerCapacity::new(
+            slots,
+            self.declared_resources_of(worker).unwrap_or(&Resources::NONE),
+        );
         if let Some(held) = self.held.get(worker) {
             for (name, amount) in &mut room.amounts {
                 *amount = amount.saturating_sub(held.amounts.get(name).copied().unwrap_or(0));
@@ -239,7 +246,7 @@ impl Allocations {
         self.bytes -= accounted_bytes(&grant.resources);
         let held = Arc::make_mut(self.held.get_mut(&grant.worker).expect("a grant is counted"));
         held.count(&grant, false);
-        if *held == Allocated::default() {
+        if *held == AllocatedTotals::default() {
             self.held.remove(&grant.worker);
         }
     }
@@ -256,12 +263,12 @@ impl Allocations {
 
 /// Slots and amounts that a worker has, in all or at the moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Room {
+pub(crate) struct WorkerCapacity {
     pub(crate) slots: u32,
     amounts: Vec<(String, u64)>,
 }
 
-impl Room {
+impl WorkerCapacity {
     pub(in crate::queue) fn new(slots: u32, resources: &Resources) -> Self {
         let amounts = resources.iter().map(|(name, it)| (name.to_owned(), it.amount())).collect();
         Self { slots, amounts }
@@ -275,8 +282,8 @@ impl Room {
         size.slots() <= self.slots && size.needs.iter().all(|(name, it)| it <= self.amount(name))
     }
 
-    /// Like [`Room::fits`], for a point with the same names as `names`.
-    pub(in crate::queue) fn has_room_for_point(&self, names: &Size, point: &Point) -> bool {
+    /// Like [`WorkerCapacity::fits`], for a point with the same names as `names`.
+    pub(in crate::queue) fn fits_vector(&self, names: &Size, point: &ResourceVector) -> bool {
         point.slots() <= u64::from(self.slots)
             && point.needs(names).all(|(name, amount)| amount <= self.amount(name))
     }
@@ -306,13 +313,13 @@ impl Room {
 
 /// The number of unfinished sized jobs, by the size of their lines. No number is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Sizes {
+pub(in crate::queue) struct JobSizeCounts {
     exact: OrdMap<Size, u64>,
     /// The jobs that share their lines with other sizes.
     rounded: OrdMap<Size, u64>,
 }
 
-impl Sizes {
+impl JobSizeCounts {
     /// Returns the number of exact sizes.
     pub(in crate::queue) fn len(&self) -> usize {
         self.exact.len()
@@ -336,8 +343,10 @@ impl Sizes {
             return;
         }
         let is_shared = job.constraints().line.is_shared;
-        let (all, size) =
-            (if is_shared { &mut self.rounded } else { &mut self.exact }, job.line_size());
+        let (all, size) = (
+            if is_shared { &mut self.rounded } else { &mut self.exact },
+            job.scheduling_size_class(),
+        );
         match all.get_mut(&size) {
             Some(count) if is_added => *count += 1,
             Some(count) if *count > 1 => *count -= 1,

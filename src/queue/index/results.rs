@@ -19,7 +19,7 @@ use crate::types::{JobId, QueueName};
 /// - `spares` and `array_spares` have the retained elements that no job reads, in finish order and
 ///   by array. They are not in `retained`. `spare_size` is their part of `retained_size`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Results {
+pub(in crate::queue) struct RetainedResults {
     outputs: Ordered<JobId, ()>,
     retry_output_bytes: u64,
     retained: Ordered<(JobId, u64), JobId>,
@@ -65,16 +65,16 @@ impl RetainedSize {
     }
 }
 
-impl Results {
+impl RetainedResults {
     pub(super) fn add(&mut self, job: &Job) {
         if let Some(output) = job.kept_output() {
             self.outputs.insert(job.id, ());
             self.retry_output_bytes +=
                 if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
-        if let (Some(reader), Some(ending)) = (job.retaining_reader_id(), &job.ending) {
+        if let (Some(reader), Some(ending)) = (job.retaining_dependent_id(), &job.ending) {
             let size = RetainedSize::from_job(job);
-            if let Some(array) = job.array_id_if_spare() {
+            if let Some(array) = job.retaining_array_id() {
                 self.spares.insert(ending.order, job.id);
                 self.array_spares.insert((array, ending.order), job.id);
                 self.spare_size = self.spare_size.plus(size);
@@ -92,9 +92,9 @@ impl Results {
             self.retry_output_bytes -=
                 if job.ending.is_none() { output.accounted_bytes() } else { 0 };
         }
-        if let (Some(reader), Some(ending)) = (job.retaining_reader_id(), &job.ending) {
+        if let (Some(reader), Some(ending)) = (job.retaining_dependent_id(), &job.ending) {
             let size = RetainedSize::from_job(job);
-            if let Some(array) = job.array_id_if_spare() {
+            if let Some(array) = job.retaining_array_id() {
                 self.spares.remove(&ending.order);
                 self.array_spares.remove(&(array, ending.order));
                 self.spare_size = self.spare_size.minus(size);
@@ -122,12 +122,16 @@ impl Results {
     /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
-        job.retaining_reader_id().is_some()
+        job.retaining_dependent_id().is_some()
             || self.retained_size.plus(RetainedSize::from_job(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if there were no spares.
-    pub(in crate::queue) fn can_retain_without_spares(&self, job: &Job, limits: &Limits) -> bool {
+    pub(in crate::queue) fn fits_after_evicting_elements(
+        &self,
+        job: &Job,
+        limits: &Limits,
+    ) -> bool {
         self.retained_size.minus(self.spare_size).plus(RetainedSize::from_job(job)).fits(limits)
     }
 
@@ -144,7 +148,7 @@ impl Results {
     /// Iterates over (reader, retained job). A spare is its own reader.
     pub(in crate::queue) fn retained(&self) -> impl Iterator<Item = (JobId, JobId)> {
         let inputs = self.retained.iter().map(|((reader, _), id)| (*reader, *id));
-        inputs.chain(self.spares().map(|id| (id, id)))
+        inputs.chain(self.retained_elements().map(|id| (id, id)))
     }
 
     pub(in crate::queue) fn retained_len(&self) -> usize {
@@ -157,25 +161,25 @@ impl Results {
     }
 
     /// Iterates over the spares, oldest first.
-    pub(in crate::queue) fn spares(&self) -> impl Iterator<Item = JobId> {
+    pub(in crate::queue) fn retained_elements(&self) -> impl Iterator<Item = JobId> {
         self.spares.values().copied()
     }
 
-    pub(in crate::queue) fn has_spares(&self) -> bool {
+    pub(in crate::queue) fn has_retained_elements(&self) -> bool {
         !self.spares.is_empty()
     }
 
-    pub(in crate::queue) fn first_spare_of(&self, array: JobId) -> Option<JobId> {
-        self.has_spares().then(|| oldest_job_for_key(&self.array_spares, array))?
+    pub(in crate::queue) fn first_retained_element_of(&self, array: JobId) -> Option<JobId> {
+        self.has_retained_elements().then(|| oldest_job_for_key(&self.array_spares, array))?
     }
 
     /// Returns whether a spare finished before `job`.
-    pub(in crate::queue) fn has_older_spare(&self, job: &Job) -> bool {
+    pub(in crate::queue) fn has_older_retained_element(&self, job: &Job) -> bool {
         let oldest = self.spares.get_min().map(|(order, _)| *order);
         oldest.zip(job.ending.as_ref()).is_some_and(|(oldest, ending)| oldest < ending.order)
     }
 
-    pub(in crate::queue) fn spare_memory_bytes(&self) -> u64 {
+    pub(in crate::queue) fn retained_element_bytes(&self) -> u64 {
         self.spare_size.memory_bytes
     }
 

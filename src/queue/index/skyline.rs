@@ -12,9 +12,9 @@ const POINTS_MAX: usize = 16;
 
 /// A number of slots, followed by amounts of resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Point([u64; 1 + NAMES_MAX]);
+pub(in crate::queue) struct ResourceVector([u64; 1 + NAMES_MAX]);
 
-impl Point {
+impl ResourceVector {
     /// Lists the amounts in the order of their names. Such points are comparable only if their
     /// sizes have the same names, as in one ready line.
     pub(in crate::queue) fn from_size(size: &Size) -> Self {
@@ -50,7 +50,8 @@ impl Point {
         slots
     }
 
-    /// Names the amounts of a point from [`Point::from_size`], given a size with the same names.
+    /// Names the amounts of a point from [`ResourceVector::from_size`], given a size with the same
+    /// names.
     pub(in crate::queue) fn needs<'a>(
         &self,
         names: &'a Size,
@@ -74,14 +75,14 @@ impl Point {
 
 /// Which points a skyline keeps.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queue) enum Side {
+pub(in crate::queue) enum SkylineKind {
     Smallest,
     Largest,
 }
 
-impl Side {
+impl SkylineKind {
     /// Returns whether `point` makes `other` redundant.
-    fn dominates(self, point: &Point, other: &Point) -> bool {
+    fn dominates(self, point: &ResourceVector, other: &ResourceVector) -> bool {
         match self {
             Self::Smallest => point.is_within(other),
             Self::Largest => other.is_within(point),
@@ -89,7 +90,11 @@ impl Side {
     }
 
     /// Adds a point to a skyline.
-    pub(in crate::queue) fn add(self, skyline: &mut Vec<Point>, mut point: Point) {
+    pub(in crate::queue) fn add(
+        self,
+        skyline: &mut Vec<ResourceVector>,
+        mut point: ResourceVector,
+    ) {
         if skyline.iter().any(|it| self.dominates(it, &point)) {
             return;
         }
@@ -111,14 +116,14 @@ impl Side {
 
 /// Decides whether a search is interested in a point. If it rejects a point of a skyline, it must
 /// also reject every point that this one hides.
-pub(in crate::queue) type PointFilter<'a> = dyn FnMut(&Point) -> bool + 'a;
+pub(in crate::queue) type PointFilter<'a> = dyn FnMut(&ResourceVector) -> bool + 'a;
 
 /// Provides the points of the entries of an [`Ordered`](super::sorted_map::Ordered) map.
 ///
 /// The map caches skylines. It must therefore always be searched with the same kind of points, and
 /// an entry must be written whenever its points change.
-pub(in crate::queue) trait Points<K, V> {
-    const SIDE: Side;
+pub(in crate::queue) trait VectorSource<K, V> {
+    const SIDE: SkylineKind;
 
     /// Returns whether any point of an entry is wanted.
     fn any(&self, key: &K, value: &V, wanted: &mut PointFilter<'_>) -> bool;
@@ -132,12 +137,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn skyline_is_bounded_and_dominates_every_point(
+        fn pareto_front_is_bounded_and_dominates_every_vector(
             amounts in prop::collection::vec((0..40_u64, 0..40_u64), 1..200),
         ) {
             // No point hides another, so long lists need merges.
-            let point = |&(a, b): &(u64, u64)| Point([a, b, 80 - a - b, 0, 0, 0, 0, 0, 0]);
-            for side in [Side::Smallest, Side::Largest] {
+            let point = |&(a, b): &(u64, u64)| ResourceVector([a, b, 80 - a - b, 0, 0, 0, 0, 0, 0]);
+            for side in [SkylineKind::Smallest, SkylineKind::Largest] {
                 let mut skyline = Vec::new();
                 amounts.iter().for_each(|it| side.add(&mut skyline, point(it)));
                 prop_assert!(skyline.len() <= POINTS_MAX);

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use triomphe::Arc;
 
-use crate::queue::index::skyline::{Point, PointFilter, Points};
+use crate::queue::index::skyline::{PointFilter, ResourceVector, VectorSource};
 
 /// Maximum number of keys per leaf or children per branch. Wider nodes flatten the tree. Narrower
 /// nodes are cheaper to copy on the first write after a clone.
@@ -45,16 +45,16 @@ type Child<K, V> = (K, Link<K, V>);
 
 /// A node that several maps may share.
 #[derive(Clone)]
-struct Link<K, V>(Arc<Summarized<K, V>>);
+struct Link<K, V>(Arc<NodeWithSkyline<K, V>>);
 
-struct Summarized<K, V> {
+struct NodeWithSkyline<K, V> {
     node: Node<K, V>,
     /// Computed by the first search that needs it, and dropped when the node changes.
-    skyline: OnceLock<Box<[Point]>>,
+    skyline: OnceLock<Box<[ResourceVector]>>,
 }
 
 /// A node is copied only to be changed.
-impl<K: Clone, V: Clone> Clone for Summarized<K, V> {
+impl<K: Clone, V: Clone> Clone for NodeWithSkyline<K, V> {
     fn clone(&self) -> Self {
         Self { node: self.node.clone(), skyline: OnceLock::new() }
     }
@@ -62,7 +62,7 @@ impl<K: Clone, V: Clone> Clone for Summarized<K, V> {
 
 impl<K, V> Link<K, V> {
     fn new(node: Node<K, V>) -> Self {
-        Self(Arc::new(Summarized { node, skyline: OnceLock::new() }))
+        Self(Arc::new(NodeWithSkyline { node, skyline: OnceLock::new() }))
     }
 
     fn make_mut(&mut self) -> &mut Node<K, V>
@@ -75,7 +75,7 @@ impl<K, V> Link<K, V> {
         &mut own.node
     }
 
-    fn skyline<P: Points<K, V>>(&self, points: &P) -> &[Point] {
+    fn skyline<P: VectorSource<K, V>>(&self, points: &P) -> &[ResourceVector] {
         #[cfg(test)]
         crate::queue::step_counter::count_one_step();
         if let Some(known) = self.0.skyline.get() {
@@ -83,7 +83,7 @@ impl<K, V> Link<K, V> {
         }
         // Another thread may be at the same node, so no lock is held meanwhile.
         let mut skyline = Vec::new();
-        let mut add = |point: &Point| {
+        let mut add = |point: &ResourceVector| {
             P::SIDE.add(&mut skyline, *point);
             false
         };
@@ -265,7 +265,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     }
 
     /// Returns the skyline of all entries. This reads only the nodes that have changed.
-    pub(in crate::queue) fn skyline(&self, points: &impl Points<K, V>) -> &[Point] {
+    pub(in crate::queue) fn skyline(&self, points: &impl VectorSource<K, V>) -> &[ResourceVector] {
         self.root.skyline(points)
     }
 
@@ -500,9 +500,9 @@ impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
 
     /// Skips the entries before the next one that has a wanted point. It enters a node only if the
     /// node's skyline has such a point.
-    pub(in crate::queue) fn skip_to_matching_point(
+    pub(in crate::queue) fn skip_to_matching_vector(
         &mut self,
-        points: &impl Points<K, V>,
+        points: &impl VectorSource<K, V>,
         wanted: &mut PointFilter<'_>,
     ) {
         loop {

@@ -50,7 +50,7 @@ pub(crate) enum Blame {
 
 /// The evidence from the jobs that a worker was running when it died.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Crash {
+pub(crate) struct CrashEvidence {
     /// The highest [`Job::suspect_flag_and_crash_count`].
     highest: (bool, usize),
     is_unclear: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Crash {
     held_count: Option<usize>,
 }
 
-impl Crash {
+impl CrashEvidence {
     pub(crate) fn from_worker(machine: &Machine, worker: &Worker) -> Self {
         let prefetches = machine.level() >= Level::ELEMENTS
             && worker.tags.as_slice().iter().any(|tag| tag.as_str() == PREFETCH_TAG);
@@ -160,7 +160,7 @@ impl Job {
     }
 
     /// Makes the previous attempt count neither against the retries nor towards the backoff.
-    pub(in crate::queue) fn excuse_unstarted_attempt(&mut self) {
+    pub(in crate::queue) fn refund_unstarted_attempt(&mut self) {
         self.with_extra(|extra| extra.put_off = extra.put_off.saturating_add(1).min(RETRIES_MAX));
         self.modify_constraints(|it| it.timed_retries = it.timed_retries.saturating_add(1));
     }

@@ -69,7 +69,7 @@ impl Uniques {
     }
 
     /// Returns the unfinished job that released this key when it started.
-    pub(in crate::queue) fn released_by(&self, place: &Place) -> Option<JobId> {
+    pub(in crate::queue) fn job_that_released_key(&self, place: &Place) -> Option<JobId> {
         self.released.get(place).copied()
     }
 

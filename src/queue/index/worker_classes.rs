@@ -8,7 +8,7 @@ use crate::queue::index::workers::Registry;
 use crate::types::Tag;
 
 /// The result of examining one class.
-enum Step {
+enum ScanStep {
     /// The free workers together offer the class's kind and all its tags. A single matching worker
     /// may not exist.
     Offered,
@@ -24,46 +24,46 @@ enum Step {
 ///
 /// Each class found costs one lookup. Each offered tag and each offered kind costs at most one
 /// extra lookup. The number of unoffered classes does not affect the cost.
-pub(in crate::queue) fn offered_classes<'a, T>(
+pub(in crate::queue) fn assignable_job_classes<'a, T>(
     registry: &Registry,
     next: impl Fn(Bound<&Class>) -> Option<(&'a Class, T)>,
 ) -> Vec<(&'a Class, T)> {
     let (mut found, mut from) = (Vec::new(), Bound::Unbounded);
     while let Some((class, of_class)) = next(from.as_ref()) {
         from = match examine_class(registry, class) {
-            Step::Offered => {
+            ScanStep::Offered => {
                 found.push((class, of_class));
                 Bound::Excluded(class.clone())
             }
-            Step::Skip(to) => Bound::Included(to),
-            Step::End => break,
+            ScanStep::Skip(to) => Bound::Included(to),
+            ScanStep::End => break,
         };
     }
     found
 }
 
-fn examine_class(registry: &Registry, class: &Class) -> Step {
+fn examine_class(registry: &Registry, class: &Class) -> ScanStep {
     #[cfg(test)]
     crate::queue::step_counter::count_one_step();
     let (offers, free_tags) = (registry.offers(), registry.free_tags());
     if offers.contains_key(&class.work) {
         let tags = class.tags.as_slice();
         let Some(missing) = tags.iter().position(|tag| !free_tags.contains_key(tag)) else {
-            return Step::Offered;
+            return ScanStep::Offered;
         };
         // The next candidate class has the same leading tags, followed by a tag that is offered.
         for (kept, tag) in tags.iter().enumerate().take(missing + 1).rev() {
             let above = (Bound::Excluded(tag), Bound::Unbounded);
             if let Some((next, _)) = free_tags.range::<_, Tag>(above).next() {
                 let tags = Tags::new(tags.iter().take(kept).chain([next]).cloned());
-                return Step::Skip(Class { work: class.work.clone(), tags });
+                return ScanStep::Skip(Class { work: class.work.clone(), tags });
             }
         }
     }
     let above = (Bound::Excluded(&class.work), Bound::Unbounded);
     match offers.range::<_, Work>(above).next() {
-        Some((work, _)) => Step::Skip(Class::untagged(work.clone())),
-        None => Step::End,
+        Some((work, _)) => ScanStep::Skip(Class::untagged(work.clone())),
+        None => ScanStep::End,
     }
 }
 
@@ -109,8 +109,10 @@ mod tests {
             looks.set(looks.get() + 1);
             classes.range::<Class, _>((from, Bound::Unbounded)).next()
         };
-        let found =
-            offered_classes(registry, next).into_iter().map(|(class, ())| class.clone()).collect();
+        let found = assignable_job_classes(registry, next)
+            .into_iter()
+            .map(|(class, ())| class.clone())
+            .collect();
         (found, looks.get())
     }
 

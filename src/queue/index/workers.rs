@@ -11,8 +11,8 @@ use crate::jobs::job::Serves;
 use crate::jobs::options::Tags;
 use crate::jobs::resources::{Selection, Size};
 use crate::queue::digest::{Fold, Sum};
-use crate::queue::index::ready_lines::{Class, Lane, Reach, Work};
-use crate::queue::index::skyline::Point;
+use crate::queue::index::ready_lines::{Class, Lane, Work, WorkerFilter};
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::memo::Memo;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -228,8 +228,8 @@ pub struct Place {
 }
 
 /// A worker's free room, once the scheduler has computed it. See
-/// [`Registry::invalidate_cached_room`].
-pub(in crate::queue) type CachedRoom = Memo<OnceLock<Point>>;
+/// [`Registry::invalidate_cached_capacity`].
+pub(in crate::queue) type CachedRoom = Memo<OnceLock<ResourceVector>>;
 
 /// All known workers.
 ///
@@ -348,9 +348,9 @@ impl Registry {
         self.accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
     }
 
-    pub(in crate::queue) fn reach_of_worker(&self, worker: &Worker) -> Reach {
+    pub(in crate::queue) fn job_filter_of(&self, worker: &Worker) -> WorkerFilter {
         let is_dedicated = self.selection(&worker.id).is_some_and(|it| it.dedicated);
-        Reach { tags: worker.tags.clone(), is_dedicated }
+        WorkerFilter { tags: worker.tags.clone(), is_dedicated }
     }
 
     /// Replaces a worker's selection.
@@ -373,7 +373,7 @@ impl Registry {
     }
 
     /// Drops a worker's cached room. Call this when the room grows, unless a job is released.
-    pub(in crate::queue) fn invalidate_cached_room(&mut self, id: &WorkerId) {
+    pub(in crate::queue) fn invalidate_cached_capacity(&mut self, id: &WorkerId) {
         if let Some(worker) = self.workers.get(id).filter(|worker| worker.is_free()) {
             self.free.insert(worker.place(), Memo::default());
         }
@@ -542,7 +542,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loads_compare_as_fractions() {
+    fn worker_loads_compare_as_fractions_of_their_slots() {
         let load = |running, slots| Load { running, slots };
         assert_eq!(load(1, 2), load(2, 4));
         assert!(load(1, 3) < load(1, 2));

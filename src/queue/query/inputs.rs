@@ -39,7 +39,7 @@ impl Machine {
 
     /// Returns whether `job` is an input of `reader`, or an element of such an input. An element in
     /// a third queue is not, because the token that submitted `reader` may not allow that queue.
-    pub(crate) fn is_read_by(&self, job: &Job, reader: &Job) -> bool {
+    pub(crate) fn is_input_of(&self, job: &Job, reader: &Job) -> bool {
         // The sequence numbers rule out a job that only reuses the id of a purged one.
         let is_input = |job: &Job| match job.sequence < reader.sequence {
             true => reader.options().after.contains(job.id),

@@ -47,7 +47,7 @@ pub struct Page {
 
 /// A page, and any job that had to be skipped.
 #[derive(Debug, Default)]
-pub(crate) struct Search {
+pub(crate) struct ListOutcome {
     pub(crate) page: Page,
     /// A job that the text search skipped because of a damaged payload.
     pub(crate) damaged: Option<JobId>,
@@ -171,17 +171,17 @@ impl Machine {
     }
 
     /// Like [`Machine::page`], but also reports a damaged payload that the search had to skip.
-    pub(crate) fn search(&self, filter: &Filter) -> Search {
+    pub(crate) fn search(&self, filter: &Filter) -> ListOutcome {
         if let Some(queue) = &filter.queue
             && !self.indexes.queues().contains_key(queue)
         {
-            return Search::default();
+            return ListOutcome::default();
         }
         if !filter.is_by_sequence() {
             return self.search_by_id(filter);
         }
         match filter.after.map(|after| self.cursor_to_sequence(after)) {
-            Some(None) if self.cursor_error(filter).is_some() => Search::default(),
+            Some(None) if self.cursor_error(filter).is_some() => ListOutcome::default(),
             Some(None) => self.search_by_id(filter),
             cursor => self.search_by_sequence(filter, cursor.flatten()),
         }
@@ -210,7 +210,7 @@ impl Machine {
         encoded.filter(|sequence| *sequence <= SEQUENCE_MAX).or_else(of_job).or(encoded)
     }
 
-    fn search_by_id(&self, filter: &Filter) -> Search {
+    fn search_by_id(&self, filter: &Filter) -> ListOutcome {
         let cursor = filter.after.as_ref();
         if let Some(cron) = &filter.cron {
             self.page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest))
@@ -234,7 +234,7 @@ impl Machine {
         }
     }
 
-    fn search_by_sequence(&self, filter: &Filter, cursor: Option<u64>) -> Search {
+    fn search_by_sequence(&self, filter: &Filter, cursor: Option<u64>) -> ListOutcome {
         let others = Filter { after: None, ..filter.clone() };
         let start = cursor.unwrap_or(if filter.newest { u64::MAX } else { 0 });
         let mut search = if let Some(callback) = filter.batch {
@@ -264,7 +264,7 @@ impl Machine {
     }
 
     /// Lists a batch's members, starting past the sequence number `start`.
-    fn search_batch(&self, callback: JobId, filter: &Filter, start: u64) -> Search {
+    fn search_batch(&self, callback: JobId, filter: &Filter, start: u64) -> ListOutcome {
         // Jobs that are older than the callback belong to a purged batch with the same id.
         let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
         if filter.newest {
@@ -301,7 +301,7 @@ impl Machine {
         }
     }
 
-    fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Search {
+    fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> ListOutcome {
         build_page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
 }
@@ -328,7 +328,7 @@ fn build_page<'a>(
     machine: &Machine,
     filter: &Filter,
     jobs: impl Iterator<Item = &'a Job>,
-) -> Search {
+) -> ListOutcome {
     let (mut page, mut damaged) = (Page::default(), None);
     let (mut bytes, mut looked, mut searched) = (0, 0, 0);
     // The cursor if the page ends here.
@@ -367,5 +367,5 @@ fn build_page<'a>(
         }
         next = Some(job.id);
     }
-    Search { page, damaged }
+    ListOutcome { page, damaged }
 }

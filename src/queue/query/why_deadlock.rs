@@ -23,13 +23,13 @@ const NAMED_MAX: usize = 8;
 
 /// How a job relates to a job that it waits for.
 #[derive(Clone, Copy)]
-enum Wait {
+enum WaitKind {
     Prerequisite,
     Member,
     Order,
 }
 
-impl Wait {
+impl WaitKind {
     fn label(self) -> &'static str {
         match self {
             Self::Prerequisite => "its prerequisite",
@@ -73,9 +73,9 @@ impl Machine {
 
     /// Searches depth first. Each job of the result is awaited by the one before it, and the first
     /// by the last.
-    fn find_wait_cycle<'a>(&'a self, start: &'a Job) -> Option<Vec<(Wait, &'a Job)>> {
+    fn find_wait_cycle<'a>(&'a self, start: &'a Job) -> Option<Vec<(WaitKind, &'a Job)>> {
         // The stack has one more item than the path, which omits `start`.
-        let (mut stack, mut path) = (vec![self.blockers(start)], Vec::<(Wait, &Job)>::new());
+        let (mut stack, mut path) = (vec![self.blockers(start)], Vec::<(WaitKind, &Job)>::new());
         // A visited job has a depth for as long as it is on the stack.
         let mut depths = BTreeMap::from([(start.id, Some(0))]);
         for _ in 0..WAITS_MAX {
@@ -103,7 +103,7 @@ impl Machine {
     }
 
     /// Iterates over jobs that must start or finish before a pending job can start.
-    fn blockers<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (Wait, JobId)> + 'a {
+    fn blockers<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (WaitKind, JobId)> + 'a {
         let after = job.options().after.as_slice().iter().enumerate();
         let after = after.filter(|(bit, _)| job.waits() >> bit & 1 == 1);
         let group = self.group_of(job).filter(|_| self.group_rules_for(job).ordered);
@@ -112,8 +112,8 @@ impl Machine {
         let earlier = front.take_while(|(sequence, _)| **sequence < job.sequence);
         let batch = job.members().filter(|members| !members.released).into_iter();
         let members = batch.flat_map(|_| self.relations.members_after(job.id, job.sequence));
-        (after.map(|(_, id)| (Wait::Prerequisite, *id)))
-            .chain(earlier.map(|(_, id)| (Wait::Order, *id)))
-            .chain(members.map(|(_, id)| (Wait::Member, id)))
+        (after.map(|(_, id)| (WaitKind::Prerequisite, *id)))
+            .chain(earlier.map(|(_, id)| (WaitKind::Order, *id)))
+            .chain(members.map(|(_, id)| (WaitKind::Member, id)))
     }
 }

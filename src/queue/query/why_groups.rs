@@ -76,7 +76,7 @@ impl Machine {
     pub(super) fn group_tag_limit_reason(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
         let is_ordered = self.group_rules_for(job).ordered;
-        if is_ordered || job.is_held() || group.is_offered_lane(&job.lane()) {
+        if is_ordered || job.is_held() || group.is_schedulable_lane(&job.lane()) {
             return None;
         }
         let text = format!(

@@ -5,7 +5,7 @@ use crate::jobs::reason::JobReason;
 use crate::jobs::resources::{Resources, Size, format_amount};
 use crate::phrases::NO_WORKER_ACCEPTS;
 use crate::queue::index::ready_lines::Class;
-use crate::queue::index::resources::Room;
+use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -35,7 +35,7 @@ impl Machine {
         });
         let has_model = |job: &Job| {
             let (class, size) = (job.class(), job.size());
-            let models = self.hardware().models();
+            let models = self.hardware().profiles();
             let models = models.filter(|(capacity, it)| capacity.fits(&size) && it.may_run(&class));
             let mut workers = models.flat_map(|(_, model)| &model.workers);
             workers.any(|id| self.worker(id).is_some_and(|worker| self.accepts_job(worker, job)))
@@ -75,7 +75,7 @@ impl Machine {
         if size.is_one_slot_without_needs() {
             return None;
         }
-        let rooms: Vec<Room> = serving.iter().map(|it| self.capacity(it)).collect();
+        let rooms: Vec<WorkerCapacity> = serving.iter().map(|it| self.capacity(it)).collect();
         let slots = rooms.iter().map(|room| room.slots).max();
         let lacking = size.needs.iter().find_map(|(name, needed)| {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
@@ -138,7 +138,7 @@ impl Machine {
 
     /// Lists the resources of some workers, which reveals a misspelled name.
     fn format_worker_resources(&self, workers: &[&Worker]) -> String {
-        let offers = workers.iter().filter_map(|it| self.allocations.offer_of(&it.id));
+        let offers = workers.iter().filter_map(|it| self.allocations.declared_resources_of(&it.id));
         let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
         if names.is_empty() { String::new() } else { format!(" (only {})", names.join(", ")) }

@@ -9,7 +9,7 @@ use crate::queue::index::ready_lines::{Class, GroupFront, Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::LastSlots;
+use crate::queue::scheduler::SlotReservations;
 use crate::types::{Level, QueueName};
 
 /// Maximum number of jobs that one reason names.
@@ -49,7 +49,7 @@ impl Machine {
         let queue_limit = queue.rules.as_ref().and_then(|rules| rules.limit);
         let is_last = |limit: Option<u32>, active: u64| limit.map(u64::from) == Some(active + 1);
         let is_alive = |_: &_, _| true;
-        let mut slots = LastSlots::new(self, &is_alive);
+        let mut slots = SlotReservations::new(self, &is_alive);
         let group = self
             .group_of(job)
             .filter(|it| !rules.ordered && is_last(rules.limit, it.active_count()));
@@ -181,7 +181,7 @@ impl Machine {
             sequence: *sequence,
         });
         let own = match self.group_of(job) {
-            Some(group) => group.lines().get(lane)?.next_offer()?.position,
+            Some(group) => group.lines().get(lane)?.next_startable_job()?.position,
             None => ungrouped?,
         };
         let (groups, is_all) = line.groups().count_below(&own, AHEAD_LEAVES_MAX);

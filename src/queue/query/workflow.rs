@@ -52,8 +52,10 @@ impl Machine {
         let (mut jobs, is_too_large) = self.connected_jobs(origin);
         jobs.sort_unstable_by_key(|job| job.sequence);
         let position = |job: &Job| jobs.binary_search_by_key(&job.sequence, |it| it.sequence).ok();
-        let readers: Vec<Vec<usize>> =
-            jobs.iter().map(|job| self.readers_of(job).filter_map(position).collect()).collect();
+        let readers: Vec<Vec<usize>> = jobs
+            .iter()
+            .map(|job| self.dependent_jobs(job).filter_map(position).collect())
+            .collect();
         let stages = stages(&jobs, &readers);
         let is_stale = |job: &&Job| job.status == Status::Completed && self.has_stale_work(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
@@ -93,7 +95,7 @@ impl Machine {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
-            for other in self.inputs_of(job).chain(self.readers_of(job)) {
+            for other in self.inputs_of(job).chain(self.dependent_jobs(job)) {
                 if seen.insert(other.sequence) {
                     if jobs.len() == WORKFLOW_JOBS_MAX {
                         return (jobs, true);
@@ -108,7 +110,7 @@ impl Machine {
 
     /// Returns whether any stored job is connected to this one.
     pub(crate) fn is_in_workflow(&self, job: &Job) -> bool {
-        self.inputs_of(job).chain(self.readers_of(job)).next().is_some()
+        self.inputs_of(job).chain(self.dependent_jobs(job)).next().is_some()
     }
 
     /// Returns the failure that keeps a job from running: the first among its direct and indirect
@@ -153,7 +155,7 @@ impl Machine {
         let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
         let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
         while let Some(job) = open.pop() {
-            for reader in self.readers_of(job) {
+            for reader in self.dependent_jobs(job) {
                 // A callback runs despite a failed array, but cannot read all of its results.
                 let lacks_results = job.is_array()
                     && job.status != Status::Completed
@@ -178,7 +180,7 @@ impl Machine {
     }
 
     /// Iterates over a job's dependents, and the callback of its batch.
-    fn readers_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    fn dependent_jobs<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let callback = job.options().batch.and_then(|id| self.jobs.get(&id));
         let callback = callback.filter(|it| it.sequence < job.sequence && it.members().is_some());
         let dependents = self.relations.dependents_of(job).filter_map(|id| self.jobs.get(&id));

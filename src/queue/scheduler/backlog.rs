@@ -2,17 +2,17 @@
 
 use crate::jobs::command::Pair;
 use crate::jobs::resources::Size;
-use crate::queue::index::ready_lines::{Lane, Line, Reach};
+use crate::queue::index::ready_lines::{Lane, Line, WorkerFilter};
 use crate::queue::index::workers::Place;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Choice;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::fair_share::{Contender, first_contender};
 use crate::queue::scheduler::memory::KeptTurn;
-use crate::queue::scheduler::open_line::{Key, OpenLine, Source};
-use crate::queue::scheduler::proposed::{Proposed, Start};
+use crate::queue::scheduler::open_line::{Key, ReadyJobScan, ScanContext};
+use crate::queue::scheduler::proposed::{Proposed, ProposedStart};
 use crate::queue::scheduler::quota::Quota;
-use crate::queue::scheduler::workers::Workers;
+use crate::queue::scheduler::workers::FreeWorkers;
 use crate::types::{JobId, Level};
 
 /// Maximum number of free workers that a limited queue examines per round, to count its free slots.
@@ -21,7 +21,7 @@ const WORKERS_COUNTED_MAX: usize = 64;
 /// The lines of one queue and priority during one round.
 pub(super) struct Backlog<'a> {
     machine: &'a Machine,
-    lines: Vec<OpenLine<'a>>,
+    lines: Vec<ReadyJobScan<'a>>,
     /// For each line, whether it may lose its worker. Empty unless there are several lines.
     may_lose_worker: Vec<bool>,
     /// See [`Backlog::may_exhaust_quota`]. It is computed when first needed.
@@ -40,18 +40,20 @@ impl<'a> Backlog<'a> {
     pub(super) fn new(
         machine: &'a Machine,
         proposed: &'a Proposed,
-        workers: &Workers<'a>,
+        workers: &FreeWorkers<'a>,
         quota: &mut Quota<'a>,
         lines: impl Iterator<Item = (&'a Lane, &'a Line)>,
     ) -> Self {
         let mut open = Vec::new();
         for (lane, line) in lines {
             let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) else { continue };
-            let source = Source { machine, proposed, lane, pool, is_kept: false };
-            open.push(OpenLine::new(source, line));
+            let source = ScanContext { machine, proposed, lane, pool, is_kept: false };
+            open.push(ReadyJobScan::new(source, line));
             let kept = workers.memory.kept_turns().iter().filter(|(_, kept)| kept.lane == *lane);
             open.extend(
-                kept.filter_map(|(job, kept)| OpenLine::from_kept_turn(source, *job, kept, quota)),
+                kept.filter_map(|(job, kept)| {
+                    ReadyJobScan::from_kept_turn(source, *job, kept, quota)
+                }),
             );
         }
         let (may_lose_worker, reserving) = (Vec::new(), Vec::new());
@@ -67,7 +69,7 @@ impl<'a> Backlog<'a> {
         if let Some(lane) = backlog.lines.first().map(|line| line.source.lane) {
             backlog.contenders = machine.indexes.owned().has_pending(&lane.queue).then(Vec::new);
             for (start, number) in proposed.starts(&lane.queue) {
-                backlog.take_turn(start, *number);
+                backlog.rotate_round_robin(start, *number);
             }
         }
         backlog
@@ -78,7 +80,7 @@ impl<'a> Backlog<'a> {
     pub(super) fn refresh(
         &mut self,
         quota: &mut Quota<'a>,
-        workers: &mut Workers<'a>,
+        workers: &mut FreeWorkers<'a>,
     ) -> Option<Key> {
         if quota.is_exhausted() {
             return None;
@@ -95,14 +97,14 @@ impl<'a> Backlog<'a> {
             self.may_run_out = Some(self.may_exhaust_quota(quota));
         }
         let (at, is_grouped) = self.next_line()?;
-        self.earliest_usable_turn(at, is_grouped, OpenLine::key)
+        self.earliest_usable_turn(at, is_grouped, ReadyJobScan::key)
     }
 
     /// Chooses the next group in a queue that owners share, and returns its line.
     fn prefer_first_contender(
         &mut self,
         quota: &mut Quota<'a>,
-        workers: &mut Workers<'a>,
+        workers: &mut FreeWorkers<'a>,
     ) -> Option<usize> {
         let all = self.contenders.as_mut()?;
         all.clear();
@@ -138,12 +140,12 @@ impl<'a> Backlog<'a> {
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first or its worker is reserved first.
     /// - A kept turn belongs to its job alone.
-    /// - See also [`Lane::can_consume_turn_of`].
+    /// - See also [`Lane::shares_round_robin_with`].
     fn earliest_usable_turn(
         &self,
         at: usize,
         is_grouped: bool,
-        key: fn(&OpenLine<'a>) -> Option<Key>,
+        key: fn(&ReadyJobScan<'a>) -> Option<Key>,
     ) -> Option<Key> {
         let next = self.lines.get(at)?;
         if self.lines.len() == 1 {
@@ -153,8 +155,8 @@ impl<'a> Backlog<'a> {
         let is_wide = self.machine.indexes.wide().contains_key(&own.queue);
         let matters = may_run_out || is_wide || self.may_lose_worker.contains(&true);
         let target = next.target(is_grouped).filter(|_| matters);
-        let reach = target.map(|target| self.machine.registry.reach_of_worker(target.worker));
-        let lends_turn = |(line, may_lose_worker): &(&OpenLine<'a>, &bool)| {
+        let reach = target.map(|target| self.machine.registry.job_filter_of(target.worker));
+        let lends_turn = |(line, may_lose_worker): &(&ReadyJobScan<'a>, &bool)| {
             let lane = line.source.lane;
             let is_used_up = match &reach {
                 None => true,
@@ -163,7 +165,7 @@ impl<'a> Backlog<'a> {
                 }
                 Some(_) => !may_run_out && !**may_lose_worker,
             };
-            is_used_up && !line.source.is_kept && own.can_consume_turn_of(lane, is_wide)
+            is_used_up && !line.source.is_kept && own.shares_round_robin_with(lane, is_wide)
         };
         let lenders = self.lines.iter().zip(&self.may_lose_worker).filter(lends_turn);
         lenders.map(|(line, _)| line).chain([next]).filter_map(key).min()
@@ -174,16 +176,16 @@ impl<'a> Backlog<'a> {
     pub(super) fn next_choice(
         &mut self,
         quota: &mut Quota<'a>,
-        workers: &mut Workers<'a>,
+        workers: &mut FreeWorkers<'a>,
     ) -> Option<Choice> {
         let (at, is_grouped) = self.next_line()?;
         let is_alone = self.lines.len() == 1;
         let line = self.lines.get_mut(at)?;
-        let Source { lane, pool, .. } = line.source;
+        let ScanContext { lane, pool, .. } = line.source;
         let (target, (job, group)) = (line.target(is_grouped)?, line.next_job(is_grouped)?);
         let is_plain = lane.size.is_one_slot_without_needs();
         let size = if is_plain { Size::PLAIN } else { self.machine.job(job)?.size() };
-        let turns = (!is_plain).then(|| line.turns(is_grouped));
+        let turns = (!is_plain).then(|| line.round_robin_position(is_grouped));
         if target.is_reserving {
             workers.reserve(pool, job, size);
             if self.contenders.iter().flatten().any(|it| it.has_lost_worker(workers)) {
@@ -210,10 +212,13 @@ impl<'a> Backlog<'a> {
         if self.machine.level() >= Level::GROUPS {
             // The worker's other tags matter only if there are other lines.
             let reach = match is_alone {
-                true => Reach { tags: lane.class.tags.clone(), is_dedicated: false },
-                false => self.machine.registry.reach_of_worker(worker),
+                true => WorkerFilter { tags: lane.class.tags.clone(), is_dedicated: false },
+                false => self.machine.registry.job_filter_of(worker),
             };
-            self.take_turn(&Start { lane: lane.clone(), reach, is_grouped }, number);
+            self.rotate_round_robin(
+                &ProposedStart { lane: lane.clone(), reach, is_grouped },
+                number,
+            );
         }
         let (worker, incarnation) = (worker.id.clone(), worker.incarnation);
         Some(Choice::Start(Pair { job, worker, incarnation }))
@@ -225,7 +230,7 @@ impl<'a> Backlog<'a> {
         let lines = || self.lines.iter().enumerate();
         let oldest = lines().filter_map(|(at, line)| Some((line.first_ungrouped()?.1, at))).min();
         let ungrouped = oldest.and_then(|(sequence, at)| {
-            let (turn, _) = self.earliest_usable_turn(at, false, OpenLine::first_ungrouped)?;
+            let (turn, _) = self.earliest_usable_turn(at, false, ReadyJobScan::first_ungrouped)?;
             Some(((turn, sequence), at, false))
         });
         let grouped = lines().filter(|(at, _)| self.preferred_line.is_none_or(|it| it == *at));
@@ -233,13 +238,13 @@ impl<'a> Backlog<'a> {
         grouped.chain(ungrouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
     }
 
-    /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].
-    fn take_turn(&mut self, start: &Start, number: u64) {
+    /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::rotate_round_robin`].
+    fn rotate_round_robin(&mut self, start: &ProposedStart, number: u64) {
         let is_wide = self.machine.indexes.wide().contains_key(&start.lane.queue);
         for line in self.lines.iter_mut().filter(|line| !line.source.is_kept) {
             let lane = line.source.lane;
             if lane.rank == start.lane.rank
-                && start.lane.can_consume_turn_of(lane, is_wide)
+                && start.lane.shares_round_robin_with(lane, is_wide)
                 && start.reach.also_serves_lane(&start.lane, lane)
             {
                 line.move_to_back_of_rotation(start.is_grouped, number);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Lane, Work};
-use crate::queue::index::resources::Room;
-use crate::queue::index::skyline::Point;
+use crate::queue::index::resources::WorkerCapacity;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::workers::{Load, Place, Worker};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::proposed::Proposed;
@@ -90,7 +90,7 @@ pub(super) struct Candidate<'a> {
     /// Whether the worker runs a suspect, or has been chosen for one.
     pub(super) has_suspect: bool,
     /// What proposals and reservations leave. The amounts are omitted if no job needs them.
-    pub(super) room: Room,
+    pub(super) room: WorkerCapacity,
     /// The sizes for which the worker is reserved.
     pub(super) reserved: Vec<Size>,
 }
@@ -101,12 +101,12 @@ impl Candidate<'_> {
     }
 
     /// Returns whether a job with this demand and size can start here.
-    pub(super) fn fits(&self, demand: Demand<'_>, point: &Point) -> bool {
-        self.admits(demand) && self.room.has_room_for_point(demand.size, point)
+    pub(super) fn fits(&self, demand: Demand<'_>, point: &ResourceVector) -> bool {
+        self.admits(demand) && self.room.fits_vector(demand.size, point)
     }
 
     /// Takes the room for the proposal with this number.
-    pub(super) fn allocate_room(&mut self, demand: Demand<'_>, size: &Size, number: u64) {
+    pub(super) fn allocate_capacity(&mut self, demand: Demand<'_>, size: &Size, number: u64) {
         self.has_suspect |= demand.is_suspect;
         self.room.subtract(size);
         self.rank.load.running += size.slots();
@@ -172,8 +172,11 @@ impl<'a> Candidates<'a> {
         if load.running >= load.slots {
             return None;
         }
-        let mut room =
-            if self.has_sizes { self.machine.free_capacity(worker) } else { Room::default() };
+        let mut room = if self.has_sizes {
+            self.machine.free_capacity(worker)
+        } else {
+            WorkerCapacity::default()
+        };
         taken.iter().flat_map(|taken| &taken.sizes).for_each(|size| room.subtract(size));
         room.slots = load.slots - load.running;
         let rank = WorkerRank { load, chosen, worker: &worker.id };

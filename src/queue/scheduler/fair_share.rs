@@ -9,12 +9,12 @@
 //! - A large job keeps its turn whatever the counts, unless its owner already runs a similar one.
 
 use crate::jobs::resources::Size;
-use crate::queue::index::skyline::Point;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::memory::Memory;
+use crate::queue::scheduler::memory::RoundHints;
 use crate::queue::scheduler::open_line::Key;
-use crate::queue::scheduler::workers::{Target, Workers};
+use crate::queue::scheduler::workers::{FreeWorkers, StartOrReserve};
 
 /// How many groups of a line are compared, in turn order. An index by running jobs would have to
 /// change at every start and end.
@@ -30,16 +30,18 @@ pub(super) struct Contender<'a> {
     pub(super) pool: usize,
     pub(super) key: Key,
     pub(super) job: &'a Job,
-    pub(super) target: Target<'a>,
+    pub(super) target: StartOrReserve<'a>,
     /// The number of the group's running, stopping and proposed attempts.
     pub(super) active: u64,
 }
 
 impl<'a> Contender<'a> {
     /// Returns whether the job could start before the latest reservation, and no longer can.
-    pub(super) fn has_lost_worker(&self, workers: &mut Workers<'a>) -> bool {
+    pub(super) fn has_lost_worker(&self, workers: &mut FreeWorkers<'a>) -> bool {
         !self.target.is_reserving
-            && workers.best_worker(self.pool, &Point::from_size(&self.job.size())).is_none()
+            && workers
+                .best_worker(self.pool, &ResourceVector::from_size(&self.job.size()))
+                .is_none()
     }
 
     /// Returns whether this is a large job whose turn comes before that of `rival`.
@@ -58,7 +60,7 @@ impl<'a> Contender<'a> {
 pub(super) fn first_contender<'a, 'b>(
     all: &'b [Contender<'a>],
     machine: &Machine,
-    memory: &Memory,
+    memory: &RoundHints,
 ) -> Option<&'b Contender<'a>> {
     let owners = || all.iter().filter(|it| it.job.sharing_owner().is_some());
     let firm = owners().filter(|it| memory.has_firm_reservation(it.job.id)).min_by_key(|it| it.key);

@@ -36,12 +36,12 @@ impl Machine {
     pub(crate) fn reservation_wake_ms(&self) -> Option<Millis> {
         let may_reserve = self.level() >= Level::RESILIENCE
             && self.indexes.totals().running > 0
-            && (self.indexes.lines().len() > 1 || self.has_sized_lines())
+            && (self.indexes.lines().len() > 1 || self.has_ready_sized_jobs())
             && !self.registry.offers().is_empty();
         may_reserve.then(|| Millis(self.now().0.saturating_add(RECHECK_MS)))
     }
 
-    fn has_sized_lines(&self) -> bool {
+    fn has_ready_sized_jobs(&self) -> bool {
         self.indexes
             .lines()
             .get_min()
@@ -50,14 +50,14 @@ impl Machine {
 }
 
 /// Finds the reservations in one state.
-pub(in crate::queue) struct LastSlots<'a> {
+pub(in crate::queue) struct SlotReservations<'a> {
     machine: &'a Machine,
     alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
-    /// The results of [`LastSlots::needs_reserved_slot`].
+    /// The results of [`SlotReservations::needs_reserved_slot`].
     known: BTreeMap<(&'a Lane, Option<&'a GroupName>), bool>,
 }
 
-impl<'a> LastSlots<'a> {
+impl<'a> SlotReservations<'a> {
     pub(in crate::queue) fn new(
         machine: &'a Machine,
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
@@ -78,12 +78,12 @@ impl<'a> LastSlots<'a> {
         if self.machine.level() < Level::RESILIENCE || group.lines().count() < 2 {
             return None;
         }
-        let own = group.lines().get(lane)?.next_offer()?.position;
+        let own = group.lines().get(lane)?.next_startable_job()?.position;
         let lanes = group.lines().iter().take(OFFERS_MAX).map(GroupLine::lane);
         let lines = self.machine.indexes.lines();
         lanes.filter(|other| *other != lane).find_map(|other| {
             let (position, front) = lines.get(other)?.groups().get_min()?;
-            let is_first = group.lines().get(other)?.next_offer()?.job == front.job;
+            let is_first = group.lines().get(other)?.next_startable_job()?.job == front.job;
             let is_urgent =
                 *position < own && (position.rank, position.sequence) < (own.rank, own.sequence);
             let group = Some(&front.group);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::returns::Returns;
+use crate::queue::scheduler::returns::DeclineHistory;
 use crate::types::{JobId, Millis, WorkerId};
 
 /// Maximum number of jobs that keep a turn. Half are set aside for jobs with a reservation.
@@ -26,16 +26,16 @@ pub(super) struct KeptTurn {
 /// Jobs of different sizes share a line and its turns. A small job that overtakes a large one would
 /// therefore send it behind other queues and groups, which would then take its reserved room.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct RoundHints {
     kept_turns: BTreeMap<JobId, KeptTurn>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
     /// The jobs of owners whose reservations have kept another job from starting.
     firm: BTreeSet<JobId>,
-    pub(super) returns: Returns,
+    pub(super) returns: DeclineHistory,
 }
 
-impl Memory {
+impl RoundHints {
     /// Drops what no longer applies to `machine`.
     pub(super) fn expire(&mut self, machine: &Machine) {
         self.returns.sweep_finished_jobs(machine);

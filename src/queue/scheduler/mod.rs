@@ -20,8 +20,8 @@
 //! | pool | the free workers that meet one demand |
 //! | backlog | the lines of one queue at one rank |
 //! | quota | what remains of the limits and rates of a queue and its groups |
-//! | room | the slots and resources that a worker has |
-//! | point | a size or a room as an array of numbers |
+//! | room | the slots and resources that a worker has (`WorkerCapacity`) |
+//! | point | a size or a room as an array of numbers (`ResourceVector`) |
 //! | skyline | the smallest sizes of some jobs, or the largest rooms of some workers |
 //!
 //! If no point of a skyline fits, a search skips that whole part of an index.
@@ -33,13 +33,13 @@
 //! 2. `Round::next_choice` takes the first line. If no worker of its pool is usable, the round
 //!    drops all of that pool's lines. Otherwise it opens the queue's `Backlog` with its `Quota`,
 //!    and puts the backlog and the pool's next line into the heap.
-//! 3. When a backlog is first, it chooses the job whose turn it is. `Workers` finds the least
+//! 3. When a backlog is first, it chooses the job whose turn it is. `FreeWorkers` finds the least
 //!    loaded worker on which the job fits, preferring one that has not returned the job.
 //! 4. A sized job that fits nowhere *reserves* a worker instead. For the rest of the round, other
 //!    jobs get only what it leaves over, so small jobs cannot starve it.
 //! 5. Steps 2 to 4 repeat until the heap is empty or the entry is full.
 //!
-//! `Memory` carries hints between rounds: the turns of overtaken jobs, reserved workers, and
+//! `RoundHints` carries hints between rounds: the turns of overtaken jobs, reserved workers, and
 //! returns. It is not replicated.
 //!
 //! [`place`] is a shortcut for new jobs that would overtake no other. It chooses their workers
@@ -65,17 +65,17 @@ use crate::jobs::command::Pair;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Work};
-use crate::queue::index::skyline::Point;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::neutral_options::are_neutral;
 use crate::queue::scheduler::round::Round;
-use crate::queue::scheduler::workers::Workers;
+use crate::queue::scheduler::workers::FreeWorkers;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, WorkerId};
 
-pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
-pub(crate) use crate::queue::scheduler::memory::Memory;
+pub(in crate::queue) use crate::queue::scheduler::last_slot::SlotReservations;
+pub(crate) use crate::queue::scheduler::memory::RoundHints;
 pub use crate::queue::scheduler::proposed::Proposed;
 pub(crate) use crate::queue::scheduler::reservations::{BLOCKER_AGE_MS_MIN, Reservation};
 
@@ -113,15 +113,15 @@ pub fn schedule(
     proposed: &Proposed,
     max: usize,
 ) -> Vec<Pair> {
-    schedule_with_history(machine, alive, proposed, &mut Memory::default(), max)
+    schedule_with_hints(machine, alive, proposed, &mut RoundHints::default(), max)
 }
 
 /// Like [`schedule`], for a leader that remembers its earlier rounds.
-pub(crate) fn schedule_with_history(
+pub(crate) fn schedule_with_hints(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,
-    memory: &mut Memory,
+    memory: &mut RoundHints,
     max: usize,
 ) -> Vec<Pair> {
     let most = max.min(usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX));
@@ -145,7 +145,7 @@ pub(crate) fn schedule_with_history(
 /// waiting after that round.
 pub(crate) fn reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
     let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
-    let (proposed, mut memory) = (Proposed::default(), Memory::default());
+    let (proposed, mut memory) = (Proposed::default(), RoundHints::default());
     let mut round = Round::new(machine, &is_alive, &proposed, &mut memory, &[]);
     let mut is_waiting = true;
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {
@@ -170,11 +170,11 @@ pub fn place(
     proposed: &Proposed,
     jobs: &[NewJob],
 ) -> Option<Vec<Pair>> {
-    place_with_history(machine, alive, proposed, &mut Memory::default(), jobs)
+    preassign_with_hints(machine, alive, proposed, &mut RoundHints::default(), jobs)
 }
 
 /// Returns `false` in the common cases in which [`place`] finds no workers.
-pub(crate) fn may_place(machine: &Machine, jobs: &[NewJob]) -> bool {
+pub(crate) fn may_preassign(machine: &Machine, jobs: &[NewJob]) -> bool {
     // A round alternates between queues, so it would start their jobs in another order.
     let is_neutral = |job: &NewJob| {
         jobs.first().is_some_and(|first| first.queue == job.queue)
@@ -188,16 +188,16 @@ fn have_options(jobs: &[NewJob]) -> bool {
 }
 
 /// Like [`place`], for a leader that remembers its earlier rounds.
-pub(crate) fn place_with_history(
+pub(crate) fn preassign_with_hints(
     machine: &Machine,
     alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &Proposed,
-    memory: &mut Memory,
+    memory: &mut RoundHints,
     jobs: &[NewJob],
 ) -> Option<Vec<Pair>> {
     let offers = machine.registry.offers();
     let most = usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX);
-    if !may_place(machine, jobs) || jobs.len() > most {
+    if !may_preassign(machine, jobs) || jobs.len() > most {
         return None;
     }
     let mut classes = Vec::with_capacity(jobs.len());
@@ -238,12 +238,12 @@ pub(crate) fn place_with_history(
         }
         round.into_workers()
     } else {
-        Workers::new(machine, alive, proposed, memory, demands.into_iter())
+        FreeWorkers::new(machine, alive, proposed, memory, demands.into_iter())
     };
     let mut pairs = Vec::with_capacity(jobs.len());
     for (job, demand) in jobs.iter().zip(of_jobs) {
         let pool = workers.pool_of(demand)?;
-        let worker = workers.best_worker(pool, &Point::from_size(&PLAIN))?;
+        let worker = workers.best_worker(pool, &ResourceVector::from_size(&PLAIN))?;
         workers.allocate(pool, worker, &PLAIN)?;
         pairs.push(Pair {
             job: job.id,

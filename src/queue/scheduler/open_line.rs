@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn};
-use crate::queue::index::skyline::Point;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::fair_share::{CONTENDERS_MAX, Contender};
 use crate::queue::scheduler::memory::KeptTurn;
-use crate::queue::scheduler::points::{GroupSizes, JobSizes, line_skyline};
+use crate::queue::scheduler::points::{GroupSizes, JobSizes, minimal_job_sizes};
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::quota::Quota;
-use crate::queue::scheduler::workers::{Target, Workers};
+use crate::queue::scheduler::workers::{FreeWorkers, StartOrReserve};
 use crate::types::{GroupName, JobId};
 
 /// A turn that reflects proposals, which sort after all applied assignments.
@@ -27,7 +27,7 @@ pub(super) type Key = (Recency, u64);
 
 /// What the cursors of one line have in common.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct ScanContext<'a> {
     pub(super) machine: &'a Machine,
     pub(super) proposed: &'a Proposed,
     pub(super) lane: &'a Lane,
@@ -72,29 +72,39 @@ impl<'a> Cursor<'a> {
     }
 
     /// Moves to the first sized job that has a target, and returns the target.
-    fn find_target(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<Target<'a>> {
+    fn find_target(
+        &mut self,
+        source: ScanContext<'a>,
+        workers: &mut FreeWorkers<'a>,
+    ) -> Option<StartOrReserve<'a>> {
         let sizes = JobSizes(source.machine);
         loop {
             let (_, job) = self.first?;
             if (source.is_kept || !workers.memory.kept_turns().contains_key(&job))
                 && let Some(target) =
-                    workers.find_start_or_reservation(source.pool, &sizes.point_of(job)?)
+                    workers.find_start_or_reservation(source.pool, &sizes.resource_vector_of(job)?)
             {
                 return Some(target);
             }
-            let mut has_target =
-                |point: &Point| workers.find_start_or_reservation(source.pool, point).is_some();
-            self.rest.skip_to_matching_point(&sizes, &mut has_target);
+            let mut has_target = |point: &ResourceVector| {
+                workers.find_start_or_reservation(source.pool, point).is_some()
+            };
+            self.rest.skip_to_matching_vector(&sizes, &mut has_target);
             self.advance(source.proposed);
         }
     }
 
     /// Returns the oldest job that the start of `first` overtakes, and that some worker could run.
-    fn overtaken_job(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<JobId> {
+    fn overtaken_job(
+        &mut self,
+        source: ScanContext<'a>,
+        workers: &mut FreeWorkers<'a>,
+    ) -> Option<JobId> {
         let ((started, _), jobs) = (self.first?, self.unstarted.as_mut()?);
         loop {
-            let mut is_feasible = |point: &Point| workers.fits_an_idle_worker(source.pool, point);
-            jobs.skip_to_matching_point(&JobSizes(source.machine), &mut is_feasible);
+            let mut is_feasible =
+                |point: &ResourceVector| workers.fits_an_idle_worker(source.pool, point);
+            jobs.skip_to_matching_vector(&JobSizes(source.machine), &mut is_feasible);
             let (_, &job) = jobs.next().filter(|(sequence, _)| **sequence < started)?;
             if source.proposed.proposal_number_of(job).is_none() {
                 self.unstarted = None;
@@ -105,33 +115,33 @@ impl<'a> Cursor<'a> {
 }
 
 /// One ready line during one round.
-pub(super) struct OpenLine<'a> {
-    pub(super) source: Source<'a>,
+pub(super) struct ReadyJobScan<'a> {
+    pub(super) source: ScanContext<'a>,
     turn: Recency,
     /// The skyline of the line's jobs.
-    smallest: Vec<Point>,
+    smallest: Vec<ResourceVector>,
     ungrouped: Cursor<'a>,
     /// The groups that this round has not examined, in turn order.
     unexamined: Iter<'a, Position, GroupFront>,
     groups: BTreeMap<Key, (&'a GroupName, Cursor<'a>)>,
-    /// The target of the next job without a group, as of the last [`OpenLine::refresh`].
-    ungrouped_target: Option<Target<'a>>,
+    /// The target of the next job without a group, as of the last [`ReadyJobScan::refresh`].
+    ungrouped_target: Option<StartOrReserve<'a>>,
     /// The same for the first of `groups`.
-    group_target: Option<Target<'a>>,
+    group_target: Option<StartOrReserve<'a>>,
     /// The group that goes before the first of `groups`, until the next refresh.
-    preferred: Option<(Key, Target<'a>)>,
+    preferred: Option<(Key, StartOrReserve<'a>)>,
     /// Set if the next jobs can only reserve. That stays so until the claims of the pool or the
     /// version of the quota change, so another pool's reservation costs this line no search.
     reserves_at: Option<(u64, u64)>,
 }
 
-impl<'a> OpenLine<'a> {
-    pub(super) fn new(source: Source<'a>, line: &'a Line) -> Self {
+impl<'a> ReadyJobScan<'a> {
+    pub(super) fn new(source: ScanContext<'a>, line: &'a Line) -> Self {
         let mut ungrouped = Cursor::new(line.ungrouped_turn(), source.lane, || line.jobs().iter());
         ungrouped.advance(source.proposed);
         let smallest = match source.lane.size.is_one_slot_without_needs() {
             true => Vec::new(),
-            false => line_skyline(source.machine, source.lane, line),
+            false => minimal_job_sizes(source.machine, source.lane, line),
         };
         Self {
             source,
@@ -149,7 +159,7 @@ impl<'a> OpenLine<'a> {
 
     /// Creates the line of a job that has kept its turn, unless the job has been proposed.
     pub(super) fn from_kept_turn(
-        source: Source<'a>,
+        source: ScanContext<'a>,
         id: JobId,
         kept: &KeptTurn,
         quota: &mut Quota<'a>,
@@ -164,9 +174,9 @@ impl<'a> OpenLine<'a> {
             groups.insert(cursor.key()?, (name, cursor));
         }
         Some(Self {
-            source: Source { is_kept: true, ..source },
+            source: ScanContext { is_kept: true, ..source },
             turn: Recency::Applied(kept.queue_turn),
-            smallest: vec![Point::from_size(&job.size())],
+            smallest: vec![ResourceVector::from_size(&job.size())],
             ungrouped,
             unexamined: Iter::from_slice(&[]),
             groups,
@@ -178,8 +188,8 @@ impl<'a> OpenLine<'a> {
     }
 
     /// Finds the next jobs and their targets. Returns `false` if there is none.
-    pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut Workers<'a>) -> bool {
-        let Source { lane, pool, .. } = self.source;
+    pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut FreeWorkers<'a>) -> bool {
+        let ScanContext { lane, pool, .. } = self.source;
         self.preferred = None;
         let version = (workers.reservation_count(pool), quota.version());
         if self.reserves_at == Some(version) {
@@ -190,7 +200,9 @@ impl<'a> OpenLine<'a> {
             return false;
         }
         let any = match lane.size.is_one_slot_without_needs() {
-            true => workers.find_start_or_reservation(pool, &Point::from_size(&Size::PLAIN)),
+            true => {
+                workers.find_start_or_reservation(pool, &ResourceVector::from_size(&Size::PLAIN))
+            }
             false => self
                 .smallest
                 .iter()
@@ -210,15 +222,17 @@ impl<'a> OpenLine<'a> {
     fn find_next_group(
         &mut self,
         quota: &mut Quota<'a>,
-        workers: &mut Workers<'a>,
-        plain: Option<Target<'a>>,
-    ) -> Option<Target<'a>> {
-        let source @ Source { machine, lane, pool, .. } = self.source;
+        workers: &mut FreeWorkers<'a>,
+        plain: Option<StartOrReserve<'a>>,
+    ) -> Option<StartOrReserve<'a>> {
+        let source @ ScanContext { machine, lane, pool, .. } = self.source;
         loop {
             if plain.is_none() {
-                let mut has_target =
-                    |point: &Point| workers.find_start_or_reservation(pool, point).is_some();
-                self.unexamined.skip_to_matching_point(&GroupSizes(machine, lane), &mut has_target);
+                let mut has_target = |point: &ResourceVector| {
+                    workers.find_start_or_reservation(pool, point).is_some()
+                };
+                self.unexamined
+                    .skip_to_matching_vector(&GroupSizes(machine, lane), &mut has_target);
             }
             let first = self.first_group();
             let is_earlier = |it: &Position| {
@@ -250,10 +264,10 @@ impl<'a> OpenLine<'a> {
         &mut self,
         line: usize,
         quota: &mut Quota<'a>,
-        workers: &mut Workers<'a>,
+        workers: &mut FreeWorkers<'a>,
         all: &mut Vec<Contender<'a>>,
     ) {
-        let Source { machine, lane, pool, .. } = self.source;
+        let ScanContext { machine, lane, pool, .. } = self.source;
         let Some(first) = self.group_target else { return };
         let plain = lane.size.is_one_slot_without_needs().then_some(first);
         let mut listed = Vec::new();
@@ -275,7 +289,7 @@ impl<'a> OpenLine<'a> {
     }
 
     fn add_group_cursor(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
-        let Source { lane, proposed, .. } = self.source;
+        let ScanContext { lane, proposed, .. } = self.source;
         let Some(line) = quota.track_group(name).and_then(|it| it.lines().get(lane)) else {
             return;
         };
@@ -302,7 +316,7 @@ impl<'a> OpenLine<'a> {
         firsts.map(|(_, sequence)| (self.turn, sequence)).min()
     }
 
-    pub(super) fn target(&self, is_grouped: bool) -> Option<Target<'a>> {
+    pub(super) fn target(&self, is_grouped: bool) -> Option<StartOrReserve<'a>> {
         if is_grouped {
             self.preferred.map(|(_, target)| target).or(self.group_target)
         } else {
@@ -311,7 +325,7 @@ impl<'a> OpenLine<'a> {
     }
 
     /// Returns whether a reservation later in the round may take the line's worker away.
-    pub(super) fn may_lose_worker(&self, workers: &Workers<'a>) -> bool {
+    pub(super) fn may_lose_worker(&self, workers: &FreeWorkers<'a>) -> bool {
         let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
         targets.any(|it| it.is_reserving || workers.is_reservable(it.worker))
     }
@@ -328,7 +342,7 @@ impl<'a> OpenLine<'a> {
     }
 
     /// Returns the turns of the next job.
-    pub(super) fn turns(&self, is_grouped: bool) -> KeptTurn {
+    pub(super) fn round_robin_position(&self, is_grouped: bool) -> KeptTurn {
         let applied = |turn| match turn {
             Recency::Applied(turn) => turn,
             Recency::Proposed(_) => self.source.machine.indexes.ready().next_turn(),
@@ -344,7 +358,7 @@ impl<'a> OpenLine<'a> {
         &mut self,
         is_grouped: bool,
         number: u64,
-        workers: &mut Workers<'a>,
+        workers: &mut FreeWorkers<'a>,
     ) -> Option<JobId> {
         let source = self.source;
         if !is_grouped {

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use crate::jobs::command::Pair;
 use crate::jobs::resources::Size;
 use crate::queue::index::group_key::GroupKey;
-use crate::queue::index::ready_lines::{Lane, Reach};
+use crate::queue::index::ready_lines::{Lane, WorkerFilter};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
@@ -54,14 +54,14 @@ struct QueueProposals {
     count: u64,
     groups: BTreeMap<GroupKey, u64>,
     /// The number of the latest proposal of each kind.
-    starts: Vec<(Start, u64)>,
+    starts: Vec<(ProposedStart, u64)>,
 }
 
 /// Determines which lines of its queue a start moves to the back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Start {
+pub(super) struct ProposedStart {
     pub(super) lane: Lane,
-    pub(super) reach: Reach,
+    pub(super) reach: WorkerFilter,
     pub(super) is_grouped: bool,
 }
 
@@ -100,11 +100,11 @@ impl Proposed {
         if machine.level() < Level::GROUPS {
             return;
         }
-        let start = Start {
+        let start = ProposedStart {
             lane: job.lane(),
             reach: machine
                 .worker(worker)
-                .map(|it| machine.registry.reach_of_worker(it))
+                .map(|it| machine.registry.job_filter_of(it))
                 .unwrap_or_default(),
             is_grouped: job.group().is_some(),
         };
@@ -194,7 +194,7 @@ impl Proposed {
     }
 
     /// Iterates over a queue's starts that are not yet part of the state, oldest first.
-    pub(super) fn starts(&self, queue: &QueueName) -> impl Iterator<Item = &(Start, u64)> {
+    pub(super) fn starts(&self, queue: &QueueName) -> impl Iterator<Item = &(ProposedStart, u64)> {
         let starts = self.queues.get(queue).into_iter().flat_map(|queue| &queue.starts);
         starts.filter(|(_, number)| *number > self.last_removed)
     }

@@ -8,7 +8,7 @@ use crate::queue::index::groups::Group;
 use crate::queue::index::ready_lines::Lane;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::last_slot::LastSlots;
+use crate::queue::scheduler::last_slot::SlotReservations;
 use crate::queue::scheduler::proposed::Proposed;
 use crate::types::{GroupName, JobId, QueueName};
 
@@ -24,7 +24,7 @@ pub(super) struct Quota<'a> {
     starts_left: u64,
     /// What remains of the concurrency limit alone, without the rate.
     slots: u64,
-    last_slots: LastSlots<'a>,
+    last_slots: SlotReservations<'a>,
     is_limited: bool,
     rules: GroupRules,
     /// The groups that this round has examined.
@@ -64,7 +64,7 @@ impl<'a> Quota<'a> {
         machine: &'a Machine,
         proposed: &'a Proposed,
         queue: &'a QueueName,
-        last_slots: LastSlots<'a>,
+        last_slots: SlotReservations<'a>,
     ) -> Self {
         let known = machine.indexes.queues().get(queue);
         let (starts_left, slots, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?)))

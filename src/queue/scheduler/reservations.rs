@@ -12,13 +12,13 @@
 
 use crate::collections;
 use crate::jobs::resources::Size;
-use crate::queue::index::hardware::Model;
-use crate::queue::index::resources::Room;
-use crate::queue::index::skyline::Point;
+use crate::queue::index::hardware::HardwareProfile;
+use crate::queue::index::resources::WorkerCapacity;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand};
-use crate::queue::scheduler::memory::Memory;
+use crate::queue::scheduler::memory::RoundHints;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Millis, WorkerId};
 
@@ -28,7 +28,8 @@ pub(crate) const BLOCKER_AGE_MS_MIN: u64 = 5000;
 /// Maximum number of a worker's jobs that are checked for a wait, or for a detachment.
 const EXAMINED_MAX: usize = 64;
 
-/// Up to this many free workers are compared in every round. See [`Memory`] for larger clusters.
+/// Up to this many free workers are compared in every round. See [`RoundHints`] for larger
+/// clusters.
 const COMPARED_MAX: usize = 32;
 
 /// A worker that is kept for a sized job until the job fits.
@@ -43,16 +44,16 @@ pub(crate) struct Reservation {
 /// A job reserves only if some worker is large enough for it, but for no earlier job that reserves.
 /// Otherwise every worker that empties would start an earlier job anyway. The number of
 /// reservations therefore depends on the hardware, and not on the number of sizes.
-pub(super) struct Models<'a> {
+pub(super) struct EligibleHardware<'a> {
     machine: &'a Machine,
     demand: Demand<'a>,
     tagged_workers: Option<Vec<&'a Worker>>,
-    all: Vec<KnownModel<'a>>,
+    all: Vec<EligibleProfile<'a>>,
 }
 
-struct KnownModel<'a> {
-    capacity: &'a Room,
-    model: &'a Model,
+struct EligibleProfile<'a> {
+    capacity: &'a WorkerCapacity,
+    model: &'a HardwareProfile,
     /// Whether the model is large enough for a job that reserves.
     is_claimed: bool,
     /// Set once a suitable worker has been found.
@@ -61,14 +62,14 @@ struct KnownModel<'a> {
     is_unsuitable: bool,
 }
 
-impl<'a> Models<'a> {
+impl<'a> EligibleHardware<'a> {
     pub(super) fn new(machine: &'a Machine, demand: Demand<'a>) -> Self {
-        let suitable = machine.hardware().models().filter(|(capacity, model)| {
+        let suitable = machine.hardware().profiles().filter(|(capacity, model)| {
             #[cfg(test)]
             crate::queue::step_counter::count_one_step();
             capacity.fits(demand.size) && model.may_run(demand.class)
         });
-        let known = |(capacity, model)| KnownModel {
+        let known = |(capacity, model)| EligibleProfile {
             capacity,
             model,
             is_claimed: false,
@@ -84,7 +85,7 @@ impl<'a> Models<'a> {
     pub(super) fn find(
         &mut self,
         candidates: &Candidates<'a>,
-        point: &Point,
+        point: &ResourceVector,
         may_be_claimed: bool,
     ) -> Option<&'a Worker> {
         let (machine, demand) = (self.machine, self.demand);
@@ -98,7 +99,7 @@ impl<'a> Models<'a> {
         };
         for known in &mut self.all {
             let is_excluded = known.is_unsuitable || known.is_claimed && !may_be_claimed;
-            if is_excluded || !known.capacity.has_room_for_point(demand.size, point) {
+            if is_excluded || !known.capacity.fits_vector(demand.size, point) {
                 continue;
             }
             let names = &known.model.workers;
@@ -125,13 +126,13 @@ impl<'a> Models<'a> {
 }
 
 /// A job whose workers have not been chosen yet.
-struct Waiter<'a> {
+struct PendingReservation<'a> {
     job: JobId,
     demand: Demand<'a>,
     size: Size,
 }
 
-impl Waiter<'_> {
+impl PendingReservation<'_> {
     fn can_run_on(&self, machine: &Machine, worker: &Worker) -> bool {
         Demand { size: &self.size, ..self.demand }.is_met_by(machine, worker)
     }
@@ -148,7 +149,7 @@ impl Waiter<'_> {
 /// The reservations of one round.
 pub(super) struct Reservations<'a> {
     machine: &'a Machine,
-    unresolved: Vec<Waiter<'a>>,
+    unresolved: Vec<PendingReservation<'a>>,
     resolved: Vec<Reservation>,
 }
 
@@ -158,7 +159,7 @@ impl<'a> Reservations<'a> {
     }
 
     pub(super) fn add(&mut self, job: JobId, demand: Demand<'a>, size: Size) {
-        self.unresolved.push(Waiter { job, demand, size });
+        self.unresolved.push(PendingReservation { job, demand, size });
     }
 
     /// Returns whether the undecided reservations could keep a job from starting on a worker. If
@@ -167,7 +168,7 @@ impl<'a> Reservations<'a> {
         &self,
         candidate: &Candidate<'_>,
         demand: Demand<'_>,
-        point: &Point,
+        point: &ResourceVector,
     ) -> bool {
         let mut rest = None;
         for waiter in
@@ -178,7 +179,7 @@ impl<'a> Reservations<'a> {
             }
             rest.get_or_insert_with(|| candidate.room.clone()).subtract(&waiter.size);
         }
-        rest.is_some_and(|rest| !rest.has_room_for_point(demand.size, point))
+        rest.is_some_and(|rest| !rest.fits_vector(demand.size, point))
     }
 
     /// Chooses the workers of the undecided reservations, and returns all reservations. `wanted` is
@@ -186,7 +187,7 @@ impl<'a> Reservations<'a> {
     pub(super) fn resolve(
         &mut self,
         candidates: &mut Candidates<'a>,
-        memory: &mut Memory,
+        memory: &mut RoundHints,
         wanted: Option<&'a Worker>,
     ) -> &[Reservation] {
         let machine = self.machine;
@@ -223,7 +224,7 @@ impl<'a> Reservations<'a> {
 /// Returns the workers that a job reserves.
 fn choose_workers<'a>(
     machine: &Machine,
-    waiter: &Waiter<'_>,
+    waiter: &PendingReservation<'_>,
     workers: &[&'a Worker],
     candidates: &mut Candidates<'a>,
 ) -> Vec<WorkerId> {
@@ -237,7 +238,7 @@ fn choose_workers<'a>(
     let (mut chosen, mut below_ms) = (Vec::new(), u64::MAX);
     for candidate in ranked.into_iter().filter_map(|(_, worker)| candidates.get(worker)) {
         let age_ms = blocker_age_ms(machine, candidate, &waiter.size);
-        if age_ms < below_ms && attainable_room(machine, candidate.worker).fits(&waiter.size) {
+        if age_ms < below_ms && reservable_capacity(machine, candidate.worker).fits(&waiter.size) {
             chosen.push(candidate.worker.id.clone());
             if age_ms < BLOCKER_AGE_MS_MIN || is_planted(Bug::ReservationPinned) {
                 break;
@@ -272,7 +273,7 @@ fn earliest_detach_time(machine: &Machine, worker: &Worker) -> Option<Millis> {
 
 /// Returns what a reservation can collect on a worker. A job that waits for another job keeps what
 /// it holds, because the reservation could keep that other job from starting.
-fn attainable_room(machine: &Machine, worker: &Worker) -> Room {
+fn reservable_capacity(machine: &Machine, worker: &Worker) -> WorkerCapacity {
     let mut room = machine.capacity(worker);
     for job in worker.running.values().take(EXAMINED_MAX).filter_map(|it| machine.job(*it)) {
         let awaited = job.constraints().awaits_job.and_then(|id| machine.job(id));

@@ -16,36 +16,36 @@ const RETURNS_MAX: usize = 1 << 15;
 const SWEPT_PER_ROUND: usize = 4;
 
 /// The workers that have returned a job. After a restart, a worker may have other code.
-pub(super) type Returners = BTreeSet<(Incarnation, WorkerId)>;
+pub(super) type DeclinedBy = BTreeSet<(Incarnation, WorkerId)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Returns {
+pub(super) struct DeclineHistory {
     /// Each job's free delays at its last assignment, and the workers.
-    jobs: BTreeMap<JobId, (u32, Returners)>,
+    jobs: BTreeMap<JobId, (u32, DeclinedBy)>,
     /// The total size of the sets.
     count: usize,
     /// The job that was last checked for having finished.
     swept: Option<JobId>,
 }
 
-impl Returns {
+impl DeclineHistory {
     /// Takes the workers that have returned a job, including that of its last attempt.
-    pub(super) fn take(&mut self, job: &Job) -> Option<Returners> {
+    pub(super) fn take(&mut self, job: &Job) -> Option<DeclinedBy> {
         let run = job.run.as_ref()?;
         let (delays, mut workers) = self.remove(job.id).unzip();
-        if was_returned(job, delays) {
+        if was_declined(job, delays) {
             workers.get_or_insert_default().insert((run.incarnation, run.worker.clone()));
         }
         workers
     }
 
-    /// Stores the result of [`Returns::take`]. If there is no room, the jobs with the highest ids
-    /// are forgotten, so that the others still get through all workers.
-    pub(super) fn put(&mut self, job: &Job, workers: Returners) {
+    /// Stores the result of [`DeclineHistory::take`]. If there is no room, the jobs with the
+    /// highest ids are forgotten, so that the others still get through all workers.
+    pub(super) fn put(&mut self, job: &Job, workers: DeclinedBy) {
         self.insert(job.id, job.extra.as_ref().map_or(0, |extra| extra.put_off), workers);
     }
 
-    fn insert(&mut self, job: JobId, delays: u32, workers: Returners) {
+    fn insert(&mut self, job: JobId, delays: u32, workers: DeclinedBy) {
         self.count += workers.len();
         self.jobs.insert(job, (delays, workers));
         while self.count > RETURNS_MAX
@@ -68,13 +68,13 @@ impl Returns {
         }
     }
 
-    fn remove(&mut self, job: JobId) -> Option<(u32, Returners)> {
+    fn remove(&mut self, job: JobId) -> Option<(u32, DeclinedBy)> {
         self.jobs.remove(&job).inspect(|(_, workers)| self.count -= workers.len())
     }
 }
 
 /// Returns whether a job's last attempt was a return. A wrong `true` only changes a preference.
-fn was_returned(job: &Job, delays_before: Option<u32>) -> bool {
+fn was_declined(job: &Job, delays_before: Option<u32>) -> bool {
     // An attempt that ended in a wait is not in the history.
     let Some(extra) = job.extra.as_ref().filter(|_| !job.is_suspended()) else { return false };
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
@@ -95,8 +95,8 @@ mod tests {
 
     #[test]
     fn decline_history_is_bounded_and_drops_removed_jobs() {
-        let (mut returns, name) = (Returns::default(), worker("w"));
-        let half: Returners =
+        let (mut returns, name) = (DeclineHistory::default(), worker("w"));
+        let half: DeclinedBy =
             (0..).map(|it| (Incarnation(it), name.clone())).take(RETURNS_MAX / 2).collect();
         for number in [3, 1, 2, 4] {
             returns.insert(JobId([number; 16]), 1, half.clone());

@@ -9,19 +9,19 @@ use crate::jobs::options::PRIORITY_MAX;
 use crate::jobs::resources::Size;
 use crate::queue::index::hardware::skip_unknown_resources;
 use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Turn};
-use crate::queue::index::skyline::Point;
+use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::sorted_map::{Iter, Ordered};
-use crate::queue::index::worker_classes::offered_classes;
+use crate::queue::index::worker_classes::assignable_job_classes;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::backlog::Backlog;
 use crate::queue::scheduler::candidates::Demand;
-use crate::queue::scheduler::last_slot::LastSlots;
-use crate::queue::scheduler::memory::Memory;
+use crate::queue::scheduler::last_slot::SlotReservations;
+use crate::queue::scheduler::memory::RoundHints;
 use crate::queue::scheduler::open_line::{Key, Recency};
-use crate::queue::scheduler::points::{LineSizes, line_skyline};
+use crate::queue::scheduler::points::{LineSizes, minimal_job_sizes};
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::quota::Quota;
-use crate::queue::scheduler::workers::Workers;
+use crate::queue::scheduler::workers::FreeWorkers;
 use crate::queue::scheduler::{Choice, PLAIN};
 use crate::types::{Incarnation, QueueName, WorkerId};
 
@@ -32,7 +32,7 @@ type Listed<'a> = Option<&'a Ordered<Position, QueueName>>;
 
 /// A candidate for the next start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Head<'a> {
+enum StartCandidate<'a> {
     /// An unopened line of the class with this pool.
     Front(usize, &'a QueueName),
     /// A job of this pool that has kept its turn.
@@ -42,7 +42,7 @@ enum Head<'a> {
 }
 
 /// A queue that this round has examined.
-struct OpenQueue<'a> {
+struct VisitedQueue<'a> {
     quota: Quota<'a>,
     /// The backlogs that were opened, each with its rank.
     backlogs: Vec<(u8, Backlog<'a>)>,
@@ -53,13 +53,13 @@ pub(super) struct Round<'a> {
     machine: &'a Machine,
     alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &'a Proposed,
-    workers: Workers<'a>,
+    workers: FreeWorkers<'a>,
     /// The demand of each pool, and its unexamined lines in turn order.
     fronts: Vec<(Demand<'a>, Iter<'a, Position, QueueName>)>,
-    queues: BTreeMap<&'a QueueName, OpenQueue<'a>>,
+    queues: BTreeMap<&'a QueueName, VisitedQueue<'a>>,
     /// The candidates, by rank and key. There is one for each open backlog, and one for each pool
     /// that has unexamined lines. A backlog's key is a lower bound until it is refreshed.
-    heads: BinaryHeap<Reverse<((u8, Key), Head<'a>)>>,
+    heads: BinaryHeap<Reverse<((u8, Key), StartCandidate<'a>)>>,
 }
 
 impl<'a> Round<'a> {
@@ -68,13 +68,13 @@ impl<'a> Round<'a> {
         machine: &'a Machine,
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
-        memory: &'a mut Memory,
+        memory: &'a mut RoundHints,
         more: &[Demand<'a>],
     ) -> Self {
         memory.expire(machine);
         let has_sizes = !machine.indexes.sizes().is_empty();
         let names = if has_sizes { machine.hardware().resource_names() } else { &NO_NAMES };
-        let mut demands = indexed_demands(machine, names);
+        let mut demands = satisfiable_demands(machine, names);
         let unlisted = unindexed_backlogs(machine, names);
         if !unlisted.is_empty() || !more.is_empty() {
             let of_lines =
@@ -85,17 +85,17 @@ impl<'a> Round<'a> {
             demands.dedup_by_key(|(demand, _)| *demand);
         }
         let mut workers =
-            Workers::new(machine, alive, proposed, memory, demands.iter().map(|(it, _)| *it));
+            FreeWorkers::new(machine, alive, proposed, memory, demands.iter().map(|(it, _)| *it));
         for (pool, &(demand, lines)) in demands.iter().enumerate() {
             if let Some(lines) = lines.filter(|_| !demand.size.is_one_slot_without_needs()) {
-                workers.add_skyline(pool, lines.skyline(&LineSizes(machine, demand)));
+                workers.add_minimal_job_sizes(pool, lines.skyline(&LineSizes(machine, demand)));
             }
         }
         for &(lane, line) in
             unlisted.iter().flatten().filter(|(it, _)| !it.size.is_one_slot_without_needs())
         {
             if let Some(pool) = workers.pool_of(Demand::from_lane(machine, lane)) {
-                workers.add_skyline(pool, &line_skyline(machine, lane, line));
+                workers.add_minimal_job_sizes(pool, &minimal_job_sizes(machine, lane, line));
             }
         }
         let iter = |lines: Listed<'a>| lines.map_or_else(|| Iter::from_slice(&[]), Ordered::iter);
@@ -103,7 +103,7 @@ impl<'a> Round<'a> {
         let (queues, heads) = (BTreeMap::new(), BinaryHeap::new());
         let mut round = Self { machine, alive, proposed, workers, fronts, queues, heads };
         (0..demands.len()).for_each(|pool| round.push_next_line(pool));
-        round.add_kept_turns();
+        round.add_overtaken_jobs();
         for lines in unlisted {
             if let Some(&(lane, _)) = lines.first() {
                 let key = (lane.rank, (Recency::Applied(Turn::default()), 0));
@@ -113,12 +113,12 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// See [`Workers::may_start_any`].
+    /// See [`FreeWorkers::may_start_any`].
     pub(super) fn may_start_any(&mut self) -> bool {
         self.workers.may_start_any()
     }
 
-    pub(super) fn into_workers(self) -> Workers<'a> {
+    pub(super) fn into_workers(self) -> FreeWorkers<'a> {
         self.workers
     }
 
@@ -129,18 +129,19 @@ impl<'a> Round<'a> {
             if lines.peek().is_none() || !self.workers.may_start_or_reserve(pool) {
                 return;
             }
-            let mut has_target =
-                |point: &Point| self.workers.find_start_or_reservation(pool, point).is_some();
-            lines.skip_to_matching_point(&LineSizes(self.machine, *demand), &mut has_target);
+            let mut has_target = |point: &ResourceVector| {
+                self.workers.find_start_or_reservation(pool, point).is_some()
+            };
+            lines.skip_to_matching_vector(&LineSizes(self.machine, *demand), &mut has_target);
         }
         if let Some((position, queue)) = lines.next() {
             let key = (position.rank, (Recency::Applied(position.turn), position.sequence));
-            self.heads.push(Reverse((key, Head::Front(pool, queue))));
+            self.heads.push(Reverse((key, StartCandidate::Front(pool, queue))));
         }
     }
 
     /// Adds the jobs that have kept their turns to `heads`.
-    fn add_kept_turns(&mut self) {
+    fn add_overtaken_jobs(&mut self) {
         let machine = self.machine;
         for kept in self.workers.memory.kept_turns().values() {
             let Some((lane, _)) = machine.indexes.lines().get_key_value(&kept.lane) else {
@@ -148,7 +149,7 @@ impl<'a> Round<'a> {
             };
             if let Some(pool) = self.workers.pool_of(Demand::from_lane(machine, lane)) {
                 let key = (lane.rank, (Recency::Applied(kept.queue_turn), 0));
-                self.heads.push(Reverse((key, Head::Kept(pool, &lane.queue))));
+                self.heads.push(Reverse((key, StartCandidate::Kept(pool, &lane.queue))));
             }
         }
     }
@@ -161,13 +162,14 @@ impl<'a> Round<'a> {
         lines: impl FnOnce() -> I,
     ) {
         let (machine, proposed, alive, (rank, _)) = (self.machine, self.proposed, self.alive, key);
-        let OpenQueue { quota, backlogs } = self.queues.entry(name).or_insert_with(|| OpenQueue {
-            quota: Quota::new(machine, proposed, name, LastSlots::new(machine, alive)),
-            backlogs: Vec::with_capacity(1),
-        });
+        let VisitedQueue { quota, backlogs } =
+            self.queues.entry(name).or_insert_with(|| VisitedQueue {
+                quota: Quota::new(machine, proposed, name, SlotReservations::new(machine, alive)),
+                backlogs: Vec::with_capacity(1),
+            });
         if !quota.is_exhausted() && backlogs.iter().all(|(open, _)| *open != rank) {
             backlogs.push((rank, Backlog::new(machine, proposed, &self.workers, quota, lines())));
-            self.heads.push(Reverse((key, Head::Open(name))));
+            self.heads.push(Reverse((key, StartCandidate::Open(name))));
         }
     }
 
@@ -176,10 +178,10 @@ impl<'a> Round<'a> {
         while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
             match head {
                 // If the pool has no suitable worker, all its lines are dropped from the round.
-                Head::Front(pool, _) | Head::Kept(pool, _)
+                StartCandidate::Front(pool, _) | StartCandidate::Kept(pool, _)
                     if !self.workers.may_start_or_reserve(pool) => {}
-                Head::Front(pool, queue) | Head::Kept(pool, queue) => {
-                    if matches!(head, Head::Front(..)) {
+                StartCandidate::Front(pool, queue) | StartCandidate::Kept(pool, queue) => {
+                    if matches!(head, StartCandidate::Front(..)) {
                         self.push_next_line(pool);
                     }
                     let all = self.machine.indexes.lines();
@@ -188,8 +190,8 @@ impl<'a> Round<'a> {
                         lines.take_while(move |(lane, _)| lane.queue == *queue && lane.rank == rank)
                     });
                 }
-                Head::Open(queue) => {
-                    let OpenQueue { quota, backlogs } = self.queues.get_mut(queue)?;
+                StartCandidate::Open(queue) => {
+                    let VisitedQueue { quota, backlogs } = self.queues.get_mut(queue)?;
                     let (_, backlog) = backlogs.iter_mut().find(|(open, _)| *open == rank)?;
                     let Some(current) = backlog.refresh(quota, &mut self.workers) else { continue };
                     let key = (rank, current);
@@ -206,13 +208,13 @@ impl<'a> Round<'a> {
 }
 
 /// Returns, in order, the demands in the index of fronts that free workers may be able to meet.
-fn indexed_demands<'a>(
+fn satisfiable_demands<'a>(
     machine: &'a Machine,
     names: &BTreeSet<String>,
 ) -> Vec<(Demand<'a>, Listed<'a>)> {
     let mut demands = Vec::new();
     let mut add = |fronts: &'a Fronts, is_suspect: bool, size: &'a Size| {
-        let classes = offered_classes(&machine.registry, |from| {
+        let classes = assignable_job_classes(&machine.registry, |from| {
             fronts.range::<_, Class>((from, Bound::Unbounded)).next()
         });
         for (class, lines) in classes {
@@ -279,9 +281,9 @@ fn unindexed_backlogs<'a>(
                 let (lane, _) = ready.lines().range(start..).next()?;
                 (lane.queue == *queue && lane.rank == rank).then_some((&lane.class, lane))
             };
-            let classes = offered_classes(&machine.registry, next).into_iter();
+            let classes = assignable_job_classes(&machine.registry, next).into_iter();
             let lines: Vec<_> =
-                classes.flat_map(|(_, first)| ready.lines_needing_only(first, names)).collect();
+                classes.flat_map(|(_, first)| ready.lines_within_resources(first, names)).collect();
             if !lines.is_empty() {
                 backlogs.push(lines);
             }

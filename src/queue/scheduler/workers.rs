@@ -6,16 +6,16 @@ use std::collections::binary_heap::PeekMut;
 
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::Work;
-use crate::queue::index::skyline::{Point, Side};
+use crate::queue::index::skyline::{ResourceVector, SkylineKind};
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::workers::{CachedRoom, Place, Worker};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand, WorkerRank};
-use crate::queue::scheduler::memory::Memory;
-use crate::queue::scheduler::points::FreeRooms;
+use crate::queue::scheduler::memory::RoundHints;
+use crate::queue::scheduler::points::FreeCapacities;
 use crate::queue::scheduler::proposed::Proposed;
-use crate::queue::scheduler::reservations::{Models, Reservation, Reservations};
-use crate::queue::scheduler::returns::Returners;
+use crate::queue::scheduler::reservations::{EligibleHardware, Reservation, Reservations};
+use crate::queue::scheduler::returns::DeclinedBy;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Incarnation, JobId, WorkerId};
 
@@ -25,26 +25,26 @@ const UNFIT_MAX: usize = 64;
 /// What a job can do in this round. A job that can do nothing now cannot do anything later in the
 /// round, and neither can a larger job.
 #[derive(Clone, Copy)]
-pub(super) struct Target<'a> {
+pub(super) struct StartOrReserve<'a> {
     pub(super) worker: &'a Worker,
     /// The job fits nowhere now, and `worker` is an example of those that it could reserve.
     pub(super) is_reserving: bool,
 }
 
 /// The workers that meet one demand.
-struct Pool<'a> {
+struct WorkerPool<'a> {
     demand: Demand<'a>,
     /// The suitable workers found so far, best first. A stale rank is refreshed when its worker
     /// reaches the top of the heap.
     workers: BinaryHeap<Reverse<WorkerRank<'a>>>,
     /// The skyline of the pool's jobs, if they are sized.
-    smallest: Vec<Point>,
+    smallest: Vec<ResourceVector>,
     /// Sizes that are known to fit nowhere.
-    unfit: Vec<Point>,
+    unfit: Vec<ResourceVector>,
     /// Created when a pool of sized jobs first needs a worker.
     search: Option<Search<'a>>,
     /// Created when a job first fits nowhere.
-    models: Option<Models<'a>>,
+    models: Option<EligibleHardware<'a>>,
     /// How many of the pool's jobs reserve.
     claims: u64,
 }
@@ -52,11 +52,11 @@ struct Pool<'a> {
 /// The unexamined workers of a pool of sized jobs.
 struct Search<'a> {
     rest: Iter<'a, Place, CachedRoom>,
-    /// [`Pool::smallest`], comparable with the workers' rooms.
-    hashed: Vec<Point>,
+    /// [`WorkerPool::smallest`], comparable with the workers' rooms.
+    hashed: Vec<ResourceVector>,
 }
 
-impl<'a> Pool<'a> {
+impl<'a> WorkerPool<'a> {
     fn has_job_for(&self, candidate: &Candidate<'_>) -> bool {
         match self.demand.size.is_one_slot_without_needs() {
             true => candidate.room.slots > 0 && candidate.admits(self.demand),
@@ -86,10 +86,10 @@ impl<'a> Pool<'a> {
     }
 
     fn start_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
-        let hashed: Vec<Point> =
-            self.smallest.iter().map(|it| hashed_point(self.demand, it)).collect();
+        let hashed: Vec<ResourceVector> =
+            self.smallest.iter().map(|it| to_hashed_vector(self.demand, it)).collect();
         let free = machine.registry.free_workers();
-        let may_fit = any_may_fit(machine, &hashed);
+        let may_fit = any_job_may_fit(machine, &hashed);
         let few =
             if may_fit { self.demand.tagged_workers_if_few(machine) } else { Some(Vec::new()) };
         let rest = if few.is_some() { Iter::from_slice(&[]) } else { free.iter() };
@@ -101,20 +101,20 @@ impl<'a> Pool<'a> {
 }
 
 /// Makes the point of a job comparable with the workers' rooms.
-fn hashed_point(demand: Demand<'_>, point: &Point) -> Point {
-    Point::from_hashed_names(point.slots(), point.needs(demand.size))
+fn to_hashed_vector(demand: Demand<'_>, point: &ResourceVector) -> ResourceVector {
+    ResourceVector::from_hashed_names(point.slots(), point.needs(demand.size))
 }
 
 /// Returns `false` if no free worker has room for any of these sized jobs.
-fn any_may_fit(machine: &Machine, hashed: &[Point]) -> bool {
-    let largest = machine.registry.free_workers().skyline(&FreeRooms(machine));
+fn any_job_may_fit(machine: &Machine, hashed: &[ResourceVector]) -> bool {
+    let largest = machine.registry.free_workers().skyline(&FreeCapacities(machine));
     largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)))
 }
 
 /// The free workers during one round.
-pub(super) struct Workers<'a> {
+pub(super) struct FreeWorkers<'a> {
     machine: &'a Machine,
-    pools: Vec<Pool<'a>>,
+    pools: Vec<WorkerPool<'a>>,
     /// How many of the first pools are known to have no job that fits.
     full_pools: usize,
     has_sizes: bool,
@@ -122,21 +122,21 @@ pub(super) struct Workers<'a> {
     rest: Iter<'a, Place, CachedRoom>,
     candidates: Candidates<'a>,
     reservations: Reservations<'a>,
-    pub(super) memory: &'a mut Memory,
+    pub(super) memory: &'a mut RoundHints,
     /// The number of the latest proposal, including those of this round.
     last: u64,
 }
 
-impl<'a> Workers<'a> {
+impl<'a> FreeWorkers<'a> {
     /// Creates one pool per demand. The demands must be sorted and distinct.
     pub(super) fn new(
         machine: &'a Machine,
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
-        memory: &'a mut Memory,
+        memory: &'a mut RoundHints,
         demands: impl Iterator<Item = Demand<'a>>,
     ) -> Self {
-        let pool = |demand| Pool {
+        let pool = |demand| WorkerPool {
             demand,
             workers: BinaryHeap::new(),
             smallest: Vec::new(),
@@ -166,9 +166,9 @@ impl<'a> Workers<'a> {
     }
 
     /// Announces the skyline of some of a pool's sized jobs. This must precede all searches.
-    pub(super) fn add_skyline(&mut self, pool: usize, skyline: &[Point]) {
+    pub(super) fn add_minimal_job_sizes(&mut self, pool: usize, skyline: &[ResourceVector]) {
         if let Some(pool) = self.pools.get_mut(pool) {
-            skyline.iter().for_each(|point| Side::Smallest.add(&mut pool.smallest, *point));
+            skyline.iter().for_each(|point| SkylineKind::Smallest.add(&mut pool.smallest, *point));
         }
     }
 
@@ -202,32 +202,37 @@ impl<'a> Workers<'a> {
     pub(super) fn find_start_or_reservation(
         &mut self,
         pool: usize,
-        point: &Point,
-    ) -> Option<Target<'a>> {
+        point: &ResourceVector,
+    ) -> Option<StartOrReserve<'a>> {
         if let Some(worker) = self.best_worker(pool, point) {
-            return Some(Target { worker, is_reserving: false });
+            return Some(StartOrReserve { worker, is_reserving: false });
         }
         let worker = self.find_large_enough(pool, point, false)?;
-        (!is_planted(Bug::NoReservation)).then_some(Target { worker, is_reserving: true })
+        (!is_planted(Bug::NoReservation)).then_some(StartOrReserve { worker, is_reserving: true })
     }
 
     /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
-    pub(super) fn fits_an_idle_worker(&mut self, pool: usize, point: &Point) -> bool {
+    pub(super) fn fits_an_idle_worker(&mut self, pool: usize, point: &ResourceVector) -> bool {
         self.find_large_enough(pool, point, true).is_some()
     }
 
-    fn find_large_enough(&mut self, pool: usize, point: &Point, any: bool) -> Option<&'a Worker> {
+    fn find_large_enough(
+        &mut self,
+        pool: usize,
+        point: &ResourceVector,
+        any: bool,
+    ) -> Option<&'a Worker> {
         let machine = self.machine;
-        let Pool { demand, models, .. } = self.pools.get_mut(pool)?;
+        let WorkerPool { demand, models, .. } = self.pools.get_mut(pool)?;
         if demand.size.is_one_slot_without_needs() {
             return None;
         }
-        let models = models.get_or_insert_with(|| Models::new(machine, *demand));
+        let models = models.get_or_insert_with(|| EligibleHardware::new(machine, *demand));
         models.find(&self.candidates, point, any)
     }
 
     /// Returns the least loaded worker on which a job of a pool fits now.
-    pub(super) fn best_worker(&mut self, at: usize, point: &Point) -> Option<&'a Worker> {
+    pub(super) fn best_worker(&mut self, at: usize, point: &ResourceVector) -> Option<&'a Worker> {
         if !self.has_sizes {
             let first = self.least_loaded(at)?;
             return self.candidates.get(first.worker).map(|it| it.worker);
@@ -236,7 +241,7 @@ impl<'a> Workers<'a> {
         if pool.unfit.iter().any(|unfit| unfit.is_within(point)) {
             return None;
         }
-        let found = self.find_fitting_worker(at, point, &Returners::new());
+        let found = self.find_fitting_worker(at, point, &DeclinedBy::new());
         if found.is_none() {
             let pool = self.pools.get_mut(at)?;
             pool.unfit.retain(|unfit| !point.is_within(unfit));
@@ -255,7 +260,7 @@ impl<'a> Workers<'a> {
     ) -> Option<&'a Worker> {
         let job = self.machine.job(job)?;
         let returners = self.memory.returns.take(job)?;
-        let found = self.find_fitting_worker(pool, &Point::from_size(size), &returners);
+        let found = self.find_fitting_worker(pool, &ResourceVector::from_size(size), &returners);
         self.memory.returns.put(job, returners);
         found
     }
@@ -263,8 +268,8 @@ impl<'a> Workers<'a> {
     fn find_fitting_worker(
         &mut self,
         at: usize,
-        point: &Point,
-        avoided: &Returners,
+        point: &ResourceVector,
+        avoided: &DeclinedBy,
     ) -> Option<&'a Worker> {
         let (demand, mut skipped, mut found) = (self.pools.get(at)?.demand, Vec::new(), None);
         while found.is_none()
@@ -276,7 +281,8 @@ impl<'a> Workers<'a> {
                 skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if !candidate.fits(demand, point) {
                 // One small job makes every worker a candidate for the large jobs of its pool.
-                if skipped.is_empty() && !any_may_fit(self.machine, &[hashed_point(demand, point)])
+                if skipped.is_empty()
+                    && !any_job_may_fit(self.machine, &[to_hashed_vector(demand, point)])
                 {
                     break;
                 }
@@ -312,8 +318,9 @@ impl<'a> Workers<'a> {
             let first = pool.top_rank(&self.candidates);
             let rest = match &mut pool.search {
                 Some(Search { rest, hashed }) => {
-                    let mut may_fit = |room: &Point| hashed.iter().any(|it| it.is_within(room));
-                    rest.skip_to_matching_point(&FreeRooms(machine), &mut may_fit);
+                    let mut may_fit =
+                        |room: &ResourceVector| hashed.iter().any(|it| it.is_within(room));
+                    rest.skip_to_matching_vector(&FreeCapacities(machine), &mut may_fit);
                     rest
                 }
                 None => &mut self.rest,
@@ -335,20 +342,20 @@ impl<'a> Workers<'a> {
 
     /// Returns whether a sized job could reserve this worker during the round.
     pub(super) fn is_reservable(&self, worker: &Worker) -> bool {
-        let suits = |pool: &Pool<'_>| {
+        let suits = |pool: &WorkerPool<'_>| {
             !pool.smallest.is_empty() && pool.demand.is_met_by(self.machine, worker) && {
                 let capacity = self.machine.capacity(worker);
-                pool.smallest
-                    .iter()
-                    .any(|point| capacity.has_room_for_point(pool.demand.size, point))
+                pool.smallest.iter().any(|point| capacity.fits_vector(pool.demand.size, point))
             }
         };
         self.has_sizes && self.pools.iter().any(suits)
     }
 
-    /// Lets a job reserve workers, after its [`Target`] said that it may.
+    /// Lets a job reserve workers, after its [`StartOrReserve`] said that it may.
     pub(super) fn reserve(&mut self, pool: usize, job: JobId, size: Size) {
-        if let Some(Pool { demand, models: Some(models), claims, .. }) = self.pools.get_mut(pool) {
+        if let Some(WorkerPool { demand, models: Some(models), claims, .. }) =
+            self.pools.get_mut(pool)
+        {
             *claims += 1;
             models.record_reserved_size(&size);
             self.reservations.add(job, *demand, size);
@@ -364,7 +371,7 @@ impl<'a> Workers<'a> {
     pub(super) fn allocate(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
         let demand = self.pools.get(pool)?.demand;
         self.last += 1;
-        self.candidates.get_mut(&worker.id)?.allocate_room(demand, size, self.last);
+        self.candidates.get_mut(&worker.id)?.allocate_capacity(demand, size, self.last);
         Some(self.last)
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::jobs::job::Status;
-use crate::queue::apply::draining_workers::Draining;
-use crate::queue::apply::stopping_attempts::Stopping;
+use crate::queue::apply::draining_workers::DrainingWorkers;
+use crate::queue::apply::stopping_attempts::StoppingAttempts;
 use crate::queue::digest::Digest;
 use crate::queue::index::crons::{self, Cron, Crons};
 use crate::queue::index::dependencies::{Dependencies, Due};
@@ -137,8 +137,8 @@ impl Machine {
             dependencies: Dependencies::default(),
             relations: Relations::default(),
             submissions: Submissions::default(),
-            stopping: Stopping::default(),
-            draining: Draining::default(),
+            stopping: StoppingAttempts::default(),
+            draining: DrainingWorkers::default(),
             leases: Leases::default(),
             allocations: Allocations::default(),
             crons: Crons::default(),
@@ -180,8 +180,8 @@ impl Machine {
         }
         assert_eq!(rebuilt.restore_exceptions(self.exception_records().collect()), Ok(()));
         self.group_records().for_each(|group| rebuilt.restore_group(&group));
-        for (queue, last) in self.indexes.groups().sweeps() {
-            rebuilt.indexes.set_sweep_cursor(queue, last.clone());
+        for (queue, last) in self.indexes.groups().rule_update_cursors() {
+            rebuilt.indexes.set_group_rule_update_cursor(queue, last.clone());
         }
         rebuilt.indexes.restore_start_count(self.indexes.ready().total_start_count());
         self.turn_records().for_each(|turn| rebuilt.restore_turn(turn));

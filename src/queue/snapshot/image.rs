@@ -521,7 +521,7 @@ impl Machine {
     fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
         let starts = self.indexes.ready().total_start_count();
         chunked_parts(GROUPS, self.group_records())
-            .chain(chunked_parts(SWEEPS, self.indexes.groups().sweeps().iter()))
+            .chain(chunked_parts(SWEEPS, self.indexes.groups().rule_update_cursors().iter()))
             .chain((starts > 0).then(|| encode_part(STARTS, &starts)))
             .chain(chunked_parts(TURNS, self.turn_records()))
     }

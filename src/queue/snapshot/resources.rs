@@ -21,7 +21,9 @@ impl Machine {
 
     pub(super) fn apply_resource_record(&mut self, record: ResourceRecord) {
         match record {
-            ResourceRecord::Offer(worker, offer) => self.allocations.set_offer(&worker, offer),
+            ResourceRecord::Offer(worker, offer) => {
+                self.allocations.set_declared_resources(&worker, offer)
+            }
             ResourceRecord::Grant(grant) => self.allocations.put(grant),
             ResourceRecord::Selection(worker, selection) => {
                 self.registry.set_selection(&worker, selection)

@@ -412,7 +412,7 @@ impl Restore {
         check_consistent(machine, &job).map_err(wrong)?;
         if let Some(place) = unique_keys::held_until_end(&job).filter(|_| !job.status.is_final()) {
             let other = match job.constraints().has_released_key {
-                true => machine.uniques.released_by(&place),
+                true => machine.uniques.job_that_released_key(&place),
                 false => machine.uniques.holder(&place, Millis(0)),
             };
             if other.is_some() {
@@ -556,9 +556,9 @@ impl Restore {
             }
             SWEEPS => {
                 let List::<(QueueName, Option<GroupName>)>(sweeps) = decode(record)?;
-                sweeps
-                    .into_iter()
-                    .for_each(|(queue, last)| machine.indexes.set_sweep_cursor(&queue, last));
+                sweeps.into_iter().for_each(|(queue, last)| {
+                    machine.indexes.set_group_rule_update_cursor(&queue, last)
+                });
             }
             STARTS => match decode(record)? {
                 starts @ ..=COUNTER_MAX => machine.indexes.restore_start_count(starts),

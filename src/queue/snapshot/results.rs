@@ -73,7 +73,7 @@ impl Machine {
     pub(super) fn restore_retained(&mut self, reader: JobId, id: JobId) -> Result<(), ImageError> {
         let may_be_retained = |job: &Arc<Job>| {
             let may_be_spare = self.level >= Level::ARRAY_RESULTS && job.batch().is_some();
-            job.retaining_reader_id().is_none()
+            job.retaining_dependent_id().is_none()
                 && job.ending.as_ref().is_some_and(|it| it.order > 0)
                 && (reader != id || may_be_spare)
         };

@@ -96,7 +96,7 @@ fn pause_delays_failure_commands_and_late_ones_expire() {
 }
 
 #[test]
-fn failed_failure_command_is_reported_until_it_succeeds() {
+fn failing_on_failure_hook_is_reported_until_it_succeeds() {
     let mut rig = rig(Level::RESILIENCE, Options::default());
     for completed in [false, true] {
         let job = fire_next_slot(&mut rig, 10_000).unwrap();
@@ -113,7 +113,7 @@ fn failed_failure_command_is_reported_until_it_succeeds() {
 }
 
 #[test]
-fn third_rejected_slot_reports_a_stall_once_from_level_8() {
+fn cron_is_reported_stalled_once_after_three_rejected_runs_from_level_8() {
     for (level, reports) in [(Level::GROUPS, 0), (Level::RESILIENCE, 1)] {
         let mut rig = rig(level, unique_options());
         for earlier in [0, reports] {

@@ -366,7 +366,7 @@ fn replaced_cron_keeps_paused_state_counters_and_due_slot() {
 }
 
 #[test]
-fn cron_note_details_missed_and_rejected_slots_by_feature_level() {
+fn detail_recorded_for_missed_and_rejected_runs_depends_on_feature_level() {
     for (level, note) in [
         (Level::COMMANDS, "missed 1"),
         (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),

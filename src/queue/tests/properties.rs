@@ -540,7 +540,7 @@ proptest! {
     }
 
     #[test]
-    fn reasons_agree_with_the_scheduler(ops in ops()) {
+    fn explained_wait_reasons_agree_with_the_scheduler(ops in ops()) {
         run(&mut Machine::new(), &ops, &mut |machine, _, _| check_reasons(machine));
     }
 

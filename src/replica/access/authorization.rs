@@ -152,10 +152,10 @@ impl<W> Replica<W> {
         // therefore gets its own entry. The entry records the token, so that the state machine can
         // repeat the check.
         let by = By { name: Arc::from(new.name.as_str()), token: Some(new.id) };
-        self.propose_drafts();
+        self.propose_buffered();
         (self.callers.by, self.callers.checks_references) = (Some(by), true);
         self.handle_request(request, waiter, arrived);
-        self.propose_drafts();
+        self.propose_buffered();
         (self.callers.by, self.callers.checks_references) = (None, false);
     }
 

@@ -90,7 +90,7 @@ struct Sample {
 
 /// The queue size at which memory ran short.
 #[derive(Clone, Copy, Debug)]
-struct Full {
+struct ShortageMark {
     queue_bytes: u64,
     /// Free memory when the shortage began.
     free_bytes: u64,
@@ -104,7 +104,7 @@ struct Full {
 #[derive(Debug, Default)]
 pub struct Room {
     sample: Option<Sample>,
-    full: Option<Full>,
+    full: Option<ShortageMark>,
 }
 
 impl Room {
@@ -116,7 +116,8 @@ impl Room {
             self.full = None;
             return;
         }
-        let full = self.full.get_or_insert(Full { queue_bytes, free_bytes: memory.free_bytes });
+        let full =
+            self.full.get_or_insert(ShortageMark { queue_bytes, free_bytes: memory.free_bytes });
         // Free memory has dropped further, so new jobs are not reusing the freed memory.
         if memory.free_bytes.saturating_add(reserve / RESERVE_DIVISOR) < full.free_bytes {
             full.queue_bytes = full.queue_bytes.min(queue_bytes);
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_level_is_below_the_reserve() {
+    fn critical_memory_threshold_is_below_the_reserve() {
         assert!(!cgroup_memory(512, 16).is_at_the_brink());
         assert!(cgroup_memory(512, 15).is_at_the_brink());
     }

@@ -7,7 +7,7 @@ mod quorum_disk;
 pub(super) mod shortage;
 
 use crate::replica::capacity::disk::OwnDisk;
-use crate::replica::capacity::shortage::{ShortPeers, Shortage};
+use crate::replica::capacity::shortage::{PeerShortages, Shortage};
 use crate::types::Ticks;
 
 /// What a replica knows about the resources of its own host and of its peers.
@@ -16,7 +16,7 @@ pub(super) struct Capacity {
     pub(super) memory: Shortage,
     pub(super) disk: OwnDisk,
     /// The peers that report a shortage of disk space in the way of older versions.
-    pub(super) older_full_disks: ShortPeers,
+    pub(super) older_full_disks: PeerShortages,
     /// When the leader last proposed a submit despite a full queue.
     pub(super) probed_at: Option<Ticks>,
 }
@@ -25,7 +25,7 @@ impl Capacity {
     /// Returns `true` for at most one submit per tick. The leader proposes that submit even though
     /// the queue is full. The entry advances the log clock, which lets old jobs expire. The other
     /// submits are rejected without being proposed, so that an overload causes no disk writes.
-    pub(super) fn take_full_queue_probe(&mut self, now: Ticks) -> bool {
+    pub(super) fn admit_one_submit_per_tick(&mut self, now: Ticks) -> bool {
         self.probed_at.replace(now) != Some(now)
     }
 }

@@ -87,7 +87,7 @@ impl<W> Replica<W> {
     /// Rejects a checkpoint only if there is no room for output either. Jobs that save steps can
     /// therefore drain a queue that has filled the disks.
     pub(in crate::replica) fn checkpoint_disk_rejection(&self, bytes: usize) -> Option<Refusal> {
-        self.disk_rejection().filter(|_| self.quorum_output_room() < bytes as u64)
+        self.disk_rejection().filter(|_| self.quorum_free_output_bytes() < bytes as u64)
     }
 
     /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
@@ -115,20 +115,20 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether a node could lead without rejecting submits or purging jobs.
-    pub(in crate::replica) fn has_ample_room(&self, id: NodeId) -> bool {
+    pub(in crate::replica) fn has_disk_space_to_lead(&self, id: NodeId) -> bool {
         self.disk_room_of(id)
             .is_none_or(|it| !it.lacks_inodes && self.capacity.disk.queue_bytes_to_free(&it) == 0)
     }
 
-    fn output_room(&self, id: NodeId) -> u64 {
+    fn free_output_bytes(&self, id: NodeId) -> u64 {
         self.disk_room_of(id).map_or(u64::MAX, |room| room.output_bytes)
     }
 
     /// Returns how much output this node and a majority can store.
-    fn quorum_output_room(&self) -> u64 {
+    fn quorum_free_output_bytes(&self) -> u64 {
         let of_majority =
-            u64::MAX - self.cheapest_majority_cost(|id| u64::MAX - self.output_room(id));
-        of_majority.min(self.output_room(self.raft.id()))
+            u64::MAX - self.cheapest_majority_cost(|id| u64::MAX - self.free_output_bytes(id));
+        of_majority.min(self.free_output_bytes(self.raft.id()))
     }
 
     /// Returns whether there is room for the largest outputs of all attempts, and of `more`.
@@ -136,18 +136,18 @@ impl<W> Replica<W> {
         let proposed = self.leader.as_ref().map_or(0, |leader| leader.assignments.len());
         let attempts = self.machine.counts().running + (proposed + more) as u64;
         let bytes = attempts.saturating_mul(KEEP_OUTPUT_BYTES_MAX as u64);
-        self.voter_ids().all(|id| self.output_room(id) >= bytes)
-            || self.quorum_output_room() >= bytes
+        self.voter_ids().all(|id| self.free_output_bytes(id) >= bytes)
+            || self.quorum_free_output_bytes() >= bytes
     }
 
     /// Returns how many of these jobs may start, if every attempt may produce all the output that
     /// its job keeps. Counts those jobs as started.
-    pub(in crate::replica) fn admit_jobs_by_output_room(&mut self, pairs: &[Pair]) -> usize {
+    pub(in crate::replica) fn count_jobs_whose_output_fits(&mut self, pairs: &[Pair]) -> usize {
         let bound = self.leader.as_mut().and_then(|leader| leader.output_bytes_bound.take());
         if self.has_room_for_max_outputs(pairs.len()) {
             return pairs.len();
         }
-        let room = self.quorum_output_room();
+        let room = self.quorum_free_output_bytes();
         let wanted: u64 = pairs.iter().map(|pair| self.output_limit(pair.job)).sum();
         // The bound includes finished attempts. Only when it is in the way are all counted again.
         let mut bytes =

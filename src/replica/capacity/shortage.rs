@@ -35,9 +35,9 @@ const RETRY_AFTER_MS: u64 = 1_000;
 
 /// When each peer last reported a shortage.
 #[derive(Clone, Debug, Default)]
-pub(in crate::replica) struct ShortPeers(BTreeMap<NodeId, Ticks>);
+pub(in crate::replica) struct PeerShortages(BTreeMap<NodeId, Ticks>);
 
-impl ShortPeers {
+impl PeerShortages {
     pub(in crate::replica) fn record_shortage(&mut self, peer: NodeId, now: Ticks) {
         self.0.insert(peer, now);
     }
@@ -55,7 +55,7 @@ impl ShortPeers {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Shortage {
     room: Room,
-    pub(in crate::replica) peers: ShortPeers,
+    pub(in crate::replica) peers: PeerShortages,
     /// The queue's size when this leader's shortage began. [`FINISHED_DIVISOR`] is a fraction of
     /// this size. If it used the current size, each purge would shrink the share until no job was
     /// left.
@@ -132,7 +132,7 @@ impl<W> Replica<W> {
             return;
         }
         let segment_bytes = self.capacity.disk.segment_bytes;
-        let least = match self.jobs_await_output_room() {
+        let least = match self.jobs_await_disk_space() {
             true => segment_bytes / FINISHED_SEGMENT_DIVISOR,
             false => segment_bytes * FINISHED_SEGMENTS_KEPT,
         };
@@ -141,7 +141,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns whether a job has just had to wait, because the disks had no room for its output.
-    pub(in crate::replica) fn jobs_await_output_room(&self) -> bool {
+    pub(in crate::replica) fn jobs_await_disk_space(&self) -> bool {
         let blocked_at = self.leader.as_ref().and_then(|leader| leader.output_blocked_at);
         blocked_at.is_some_and(|at| self.now.0 - at.0 < CLOCK_TICKS)
     }
@@ -153,7 +153,7 @@ impl<W> Replica<W> {
 
     /// Proposes to purge these jobs. While there are spare elements, it purges those instead.
     fn propose_purge(&mut self, ids: Vec<JobId>, scarce: &str) {
-        let spares = self.machine.oldest_spares(PURGED_MAX);
+        let spares = self.machine.oldest_retained_elements(PURGED_MAX);
         let ids = if spares.is_empty() { ids } else { spares };
         if !ids.is_empty() {
             log::info!("low on {scarce}: purging {} completed or cancelled jobs", ids.len());

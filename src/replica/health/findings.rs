@@ -116,7 +116,7 @@ impl<W> Replica<W> {
 
     fn full_disk_finding(&self, id: NodeId) -> Option<Finding> {
         let room = self.disk_room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
-        let is_blocking_outputs = self.jobs_await_output_room() && id == self.raft.id();
+        let is_blocking_outputs = self.jobs_await_disk_space() && id == self.raft.id();
         if !room.is_short() {
             let cause = "Fewer jobs run at once, because the disks could not store all the output \
                          that they may keep.";
@@ -126,7 +126,7 @@ impl<W> Replica<W> {
         }
         let effect = match self.node_blocking_submits() {
             _ if self.leader.is_none() => "",
-            Some(_) if self.jobs_await_output_room() => {
+            Some(_) if self.jobs_await_disk_space() => {
                 " Submits are rejected, crons wait, and pending jobs start late or not at all."
             }
             Some(_) => " Submits are rejected, and crons wait.",

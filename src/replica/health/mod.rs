@@ -214,7 +214,7 @@ impl<W> Replica<W> {
             id != self.raft.id()
                 && self.is_keeping_up(id)
                 && !self.has_resigned(id)
-                && self.has_ample_room(id)
+                && self.has_disk_space_to_lead(id)
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };
         let successor = self.raft.successor(is_better).filter(|id| is_better(*id));

@@ -100,7 +100,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns the timestamp for a new entry, and a command that must precede the entry, if any.
-    pub(in crate::replica) fn next_stamp(&mut self) -> (Millis, Option<Command>) {
+    pub(in crate::replica) fn next_timestamp(&mut self) -> (Millis, Option<Command>) {
         self.update_clock_offset();
         let stamp = self.clock.stamp(self.wall, self.now, self.voter_count());
         let may_purge = self.clock.take_downtime_skipped_flag()

@@ -7,7 +7,7 @@
 //! level, the leader releases the less suspicious jobs before it declares the worker lost.
 
 use crate::jobs::command::{Command, Registration, Release};
-use crate::queue::index::suspects::{Blame, Crash};
+use crate::queue::index::suspects::{Blame, CrashEvidence};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -24,7 +24,7 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     if !is_live || machine.level() >= Level::RESILIENCE {
         return None;
     }
-    let crash = Crash::from_worker(machine, start);
+    let crash = CrashEvidence::from_worker(machine, start);
     let may_release = |id| machine.job(id).is_some_and(|job| crash.blame(job) == Blame::Spared);
     let held = start.running.iter().map(|(fence, id)| (*id, *fence));
     let jobs: Vec<_> = held.filter(|(id, _)| may_release(*id)).collect();

@@ -60,7 +60,7 @@ impl<W> Replica<W> {
             return self.reject(waiter, refusal);
         }
         let add = AddCron { cron: Arc::new(cron), next_ms, placing };
-        self.propose_after_drafts(Command::AddCron(add), arrived, Waits::Whole { waiter });
+        self.flush_and_propose(Command::AddCron(add), arrived, Waits::Whole { waiter });
         if let Some(leader) = self.leader.as_mut().filter(|_| replace) {
             leader.cron_replaced_index = Some(self.raft.last_index());
         }
@@ -108,7 +108,7 @@ impl<W> Replica<W> {
         // Propose the change even for an unknown cron, because an unapplied entry may add that
         // cron. If no entry adds the cron, the state machine rejects the change.
         let command = Command::ChangeCron(name, change, next_ms);
-        self.propose_after_drafts(command, arrived, Waits::Cron { waiter, change });
+        self.flush_and_propose(command, arrived, Waits::Cron { waiter, change });
     }
 
     /// Fires the slots whose time has come. Waits until the previous `FireCron` entry is applied,

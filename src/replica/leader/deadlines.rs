@@ -1,7 +1,7 @@
 //! Expires attempts that are past their deadlines, and records which workers are draining.
 
 use crate::jobs::command::Command;
-use crate::queue::apply::timeouts::{LEASE_MS, Overdue};
+use crate::queue::apply::timeouts::{LEASE_MS, OverdueAttempt};
 use crate::replica::core::Replica;
 use crate::replica::leader::worker_liveness::LOST_TICKS;
 use crate::replica::waiters::Waits;
@@ -51,7 +51,7 @@ impl Deadlines {
     /// Returns whether all of the time allowed for an attempt has elapsed. A clock jump restarts
     /// the period. After an election, workers get one lease period to report jobs. Those jobs may
     /// have finished while there was no leader.
-    fn is_time_used_up(&self, attempt: &Overdue, now: Ticks) -> bool {
+    fn has_timeout_elapsed(&self, attempt: &OverdueAttempt, now: Ticks) -> bool {
         let (step_ms, step) = self.step;
         let has_elapsed = attempt.since_ms >= step_ms
             || elapsed_ms(step, now) >= attempt.deadline_ms.since(attempt.since_ms);
@@ -74,7 +74,8 @@ impl<W> Replica<W> {
         }
         let Some(leader) = &self.leader else { return };
         let overdue = self.machine.overdue(self.log_time(), PER_ENTRY_MAX);
-        let overdue = overdue.filter(|attempt| self.deadlines.is_time_used_up(attempt, self.now));
+        let overdue =
+            overdue.filter(|attempt| self.deadlines.has_timeout_elapsed(attempt, self.now));
         let overdue: Vec<_> = overdue.map(|attempt| (attempt.job, attempt.fence)).collect();
         let draining: Vec<_> =
             leader.liveness.unrecorded_drain_states(&self.machine).take(PER_ENTRY_MAX).collect();
@@ -95,17 +96,17 @@ mod tests {
     use super::*;
     use crate::types::{Fence, JobId};
 
-    fn attempt(since_ms: u64, deadline_ms: u64) -> Overdue {
+    fn attempt(since_ms: u64, deadline_ms: u64) -> OverdueAttempt {
         let (since_ms, deadline_ms) = (Millis(since_ms), Millis(deadline_ms));
-        Overdue { job: JobId([1; 16]), fence: Fence(1), since_ms, deadline_ms }
+        OverdueAttempt { job: JobId([1; 16]), fence: Fence(1), since_ms, deadline_ms }
     }
 
     #[test]
     fn new_leader_waits_one_lease_for_reports() {
         let mut deadlines = Deadlines::default();
         deadlines.begin_term(Ticks(1000));
-        assert!(!deadlines.is_time_used_up(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
-        assert!(deadlines.is_time_used_up(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
+        assert!(!deadlines.has_timeout_elapsed(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
+        assert!(deadlines.has_timeout_elapsed(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
     }
 
     #[test]
@@ -113,12 +114,12 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.observe(Millis(1000), Ticks(0));
         deadlines.observe(Millis(11_000), Ticks(1000));
-        assert!(deadlines.is_time_used_up(&attempt(2000, 11_000), Ticks(1000)));
+        assert!(deadlines.has_timeout_elapsed(&attempt(2000, 11_000), Ticks(1000)));
 
         deadlines.observe(Millis(3_600_000), Ticks(1001));
         let before_the_step = attempt(10_000, 20_000);
-        assert!(!deadlines.is_time_used_up(&before_the_step, Ticks(2000)));
-        assert!(deadlines.is_time_used_up(&before_the_step, Ticks(2001)));
-        assert!(deadlines.is_time_used_up(&attempt(3_600_000, 3_600_010), Ticks(1002)));
+        assert!(!deadlines.has_timeout_elapsed(&before_the_step, Ticks(2000)));
+        assert!(deadlines.has_timeout_elapsed(&before_the_step, Ticks(2001)));
+        assert!(deadlines.has_timeout_elapsed(&attempt(3_600_000, 3_600_010), Ticks(1002)));
     }
 }

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{Memory, Proposed};
+use crate::queue::scheduler::{Proposed, RoundHints};
 use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::name_claims::NameClaims;
-use crate::replica::leader::refill::Refills;
+use crate::replica::leader::refill::UnappliedEntries;
 use crate::replica::leader::throttle::Throttle;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
@@ -41,9 +41,9 @@ pub(super) struct LeaderState {
     /// The applied index at which the scheduler last found nothing to do. It does not run again
     /// until an entry is applied, a worker becomes available, or the leases are checked.
     pub(super) idle_at: Option<Index>,
-    scheduler: Memory,
+    scheduler: RoundHints,
     pub(super) assignments: PendingAssignments,
-    pub(super) refills: Refills,
+    pub(super) refills: UnappliedEntries,
     /// The last entry that assigned jobs immediately after their submit.
     placed_index: Index,
     /// The last entry that fired crons.

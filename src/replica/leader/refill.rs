@@ -27,7 +27,7 @@ const PENDING_REPORTS_MAX: usize = 512;
 
 /// What the leader knows about its unapplied entries.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Refills {
+pub(in crate::replica) struct UnappliedEntries {
     /// The reports, in log order and without their output.
     updates: VecDeque<(Index, StatusUpdate)>,
     /// Set if a report was added since the last refill.
@@ -38,7 +38,7 @@ pub(in crate::replica) struct Refills {
     reordered: Index,
 }
 
-impl Refills {
+impl UnappliedEntries {
     /// Returns the parts of the reports that affect scheduling.
     pub(in crate::replica) fn summarize_for_scheduling(
         reports: &[AttemptReport],

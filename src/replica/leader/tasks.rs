@@ -5,7 +5,7 @@ use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{
-    Memory, Proposed, may_place, place_with_history, schedule_with_history,
+    Proposed, RoundHints, may_preassign, preassign_with_hints, schedule_with_hints,
 };
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -133,13 +133,13 @@ impl<W> Replica<W> {
     pub(super) fn choose_assignments(&mut self, predicted: Option<&Machine>) -> Vec<Pair> {
         self.with_scheduler(|machine, is_available, proposed, memory| {
             let machine = predicted.unwrap_or(machine);
-            schedule_with_history(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
+            schedule_with_hints(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
         })
     }
 
     fn with_scheduler(
         &mut self,
-        choose: impl FnOnce(&Machine, &IsAvailable<'_>, &Proposed, &mut Memory) -> Vec<Pair>,
+        choose: impl FnOnce(&Machine, &IsAvailable<'_>, &Proposed, &mut RoundHints) -> Vec<Pair>,
     ) -> Vec<Pair> {
         let Some(leader) = &mut self.leader else { return Vec::new() };
         let mut memory = std::mem::take(&mut leader.scheduler);
@@ -154,7 +154,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn assign(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
-        let fitting = self.admit_jobs_by_output_room(&pairs);
+        let fitting = self.count_jobs_whose_output_fits(&pairs);
         if fitting < pairs.len() {
             pairs.truncate(fitting);
             self.leader.as_mut()?.output_blocked_at = Some(self.now);
@@ -176,7 +176,7 @@ impl<W> Replica<W> {
         if !is_calm || leader.has_new_heartbeat || leader.leases_checked_at.is_none() {
             return Vec::new();
         }
-        if !may_place(&self.machine, jobs) {
+        if !may_preassign(&self.machine, jobs) {
             return Vec::new();
         }
         let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.log_time());
@@ -184,7 +184,7 @@ impl<W> Replica<W> {
             return Vec::new();
         }
         self.with_scheduler(|machine, is_available, proposed, memory| {
-            place_with_history(machine, is_available, proposed, memory, jobs).unwrap_or_default()
+            preassign_with_hints(machine, is_available, proposed, memory, jobs).unwrap_or_default()
         })
     }
 

@@ -10,7 +10,7 @@
 //! rest.
 
 use crate::raft::core::Raft;
-use crate::raft::{METERED_TICKS, Meter};
+use crate::raft::{METERED_TICKS, RateMeter};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{NodeId, TICK_MS, Ticks};
 
@@ -31,7 +31,7 @@ const BURST_TICKS: u64 = 250 / TICK_MS;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Throttle {
     /// The writes that can be made to wait.
-    admitted: Meter,
+    admitted: RateMeter,
     /// When the free or the limited part of the cycle began.
     since: Ticks,
     updated_at: Ticks,

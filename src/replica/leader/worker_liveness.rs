@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn late_handover_does_not_count_the_overlap_twice() {
+    fn worker_silence_reported_late_by_the_old_leader_is_not_counted_twice() {
         let worker = WorkerId::new("w").unwrap();
         let mut next = presumed_liveness(&worker, 1115);
         next.inherit_lease_ages(&[(worker.clone(), Incarnation(7), 1550)], Ticks(1200));

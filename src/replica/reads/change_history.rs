@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::jobs::change::{Change, Event, Position, What};
-use crate::replica::reads::packed_changes::{Packed, Packer};
+use crate::replica::reads::packed_changes::{PackedChanges, Packer};
 use crate::types::{Index, JobId, Millis, QueueName};
 use crate::wire::message::{Reply, Watched};
 
@@ -19,7 +19,7 @@ const ENTRY_BYTES: usize = 160;
 struct EntryChanges {
     index: Index,
     now_ms: Millis,
-    changes: Packed,
+    changes: PackedChanges,
     /// The entry's size. The size is stored because recomputing it on eviction would cause CPU
     /// cache misses.
     bytes: u64,

@@ -15,7 +15,7 @@ use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::{Filter as JobFilter, Search};
+use crate::queue::query::list::{Filter as JobFilter, ListOutcome};
 use crate::queue::queues::Queue;
 use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
@@ -167,10 +167,10 @@ fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
         return Reply::Refused(Refusal::failed_precondition(fault));
     }
     match machine.search(filter) {
-        Search { damaged: Some(id), .. } => {
+        ListOutcome { damaged: Some(id), .. } => {
             Reply::Refused(unreadable_error(id, StoredPart::Payload))
         }
-        Search { page, damaged: None } => {
+        ListOutcome { page, damaged: None } => {
             Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
         }
     }

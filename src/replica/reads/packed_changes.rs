@@ -4,7 +4,7 @@
 use crate::jobs::change::{Change, What};
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 
-/// Marks the position of a change that is stored in [`Packed::rare`].
+/// Marks the position of a change that is stored in [`PackedChanges::rare`].
 const RARE: u8 = u8::MAX;
 
 /// Flags for the optional fields of a change.
@@ -22,7 +22,7 @@ const EXPECT_WELL_FORMED: &str = "packed changes are well formed";
 
 /// The changes of one entry.
 #[derive(Debug)]
-pub(in crate::replica) struct Packed {
+pub(in crate::replica) struct PackedChanges {
     count: u32,
     bytes: Box<[u8]>,
     /// A table of names. The packed bytes refer to a name by its position in this table.
@@ -41,7 +41,7 @@ pub(in crate::replica) struct Packer {
 }
 
 impl Packer {
-    pub(super) fn pack(&mut self, changes: Vec<Change>) -> Packed {
+    pub(super) fn pack(&mut self, changes: Vec<Change>) -> PackedChanges {
         let count = u32::try_from(changes.len()).expect("the change count fits in a u32");
         let mut rare = Vec::new();
         for change in changes {
@@ -50,7 +50,7 @@ impl Packer {
                 rare.push(change);
             }
         }
-        let packed = Packed {
+        let packed = PackedChanges {
             count,
             bytes: Box::from(self.bytes.as_slice()),
             queues: Box::from(self.queues.as_slice()),
@@ -123,7 +123,7 @@ fn intern<T: Clone + PartialEq>(names: &mut Vec<T>, name: &T) -> Option<u8> {
     Some(place)
 }
 
-impl Packed {
+impl PackedChanges {
     pub(in crate::replica) fn len(&self) -> u32 {
         self.count
     }
@@ -136,19 +136,19 @@ impl Packed {
             + self.rare.iter().map(Change::memory).sum::<usize>()
     }
 
-    pub(in crate::replica) fn iter(&self) -> Changes<'_> {
-        Changes { packed: self, bytes: &self.bytes, rare: self.rare.iter() }
+    pub(in crate::replica) fn iter(&self) -> ChangeIter<'_> {
+        ChangeIter { packed: self, bytes: &self.bytes, rare: self.rare.iter() }
     }
 }
 
 #[derive(Debug)]
-pub(in crate::replica) struct Changes<'a> {
-    packed: &'a Packed,
+pub(in crate::replica) struct ChangeIter<'a> {
+    packed: &'a PackedChanges,
     bytes: &'a [u8],
     rare: std::slice::Iter<'a, Change>,
 }
 
-impl Changes<'_> {
+impl ChangeIter<'_> {
     fn take<const N: usize>(&mut self) -> [u8; N] {
         let (taken, rest) = self.bytes.split_first_chunk().expect(EXPECT_WELL_FORMED);
         self.bytes = rest;
@@ -161,7 +161,7 @@ impl Changes<'_> {
     }
 }
 
-impl Iterator for Changes<'_> {
+impl Iterator for ChangeIter<'_> {
     type Item = Change;
 
     fn next(&mut self) -> Option<Change> {

@@ -37,7 +37,7 @@ const CHANGE_BYTES: u64 = 256;
 
 /// An image, and the value of `ImageHistory::bytes` when it was taken.
 #[derive(Debug)]
-struct Mark {
+struct SavedImage {
     machine: Machine,
     at_bytes: u64,
 }
@@ -47,7 +47,7 @@ struct Mark {
 /// has the entries that follow the image.
 #[derive(Debug)]
 pub(in crate::replica) struct ImageHistory {
-    marks: VecDeque<Mark>,
+    marks: VecDeque<SavedImage>,
     /// Total bytes of log and changes so far.
     bytes: u64,
     /// Bytes of log since the last image.
@@ -57,7 +57,7 @@ pub(in crate::replica) struct ImageHistory {
 
 impl ImageHistory {
     pub(in crate::replica) fn new(machine: &Machine, history_bytes_max: u64) -> Self {
-        let mark = Mark { machine: machine.clone(), at_bytes: 0 };
+        let mark = SavedImage { machine: machine.clone(), at_bytes: 0 };
         let bytes_max = history_bytes_max.saturating_mul(HISTORY_FACTOR);
         Self { marks: VecDeque::from([mark]), bytes: 0, log_bytes: 0, bytes_max }
     }
@@ -87,14 +87,15 @@ impl ImageHistory {
         let for_groups = machine.group_bytes().saturating_mul(STEP_PER_GROUP_BYTE);
         let step = for_groups.min(self.bytes_max / IMAGES_MIN).max(usual);
         // A read holds the entries since its image in memory, so groups do not raise their limit.
-        let is_early = |last: &Mark| self.bytes - last.at_bytes < step && self.log_bytes < usual;
+        let is_early =
+            |last: &SavedImage| self.bytes - last.at_bytes < step && self.log_bytes < usual;
         if self.marks.back().is_some_and(is_early) {
             return None;
         }
         self.log_bytes = 0;
-        self.marks.push_back(Mark { machine: machine.clone(), at_bytes: self.bytes });
+        self.marks.push_back(SavedImage { machine: machine.clone(), at_bytes: self.bytes });
         // Drop the first image once the second image is old enough to cover the required history.
-        let is_past = |mark: &Mark| self.bytes - mark.at_bytes >= self.bytes_max;
+        let is_past = |mark: &SavedImage| self.bytes - mark.at_bytes >= self.bytes_max;
         self.marks.get(1).is_some_and(is_past).then(|| self.marks.pop_front())?.map(|it| it.machine)
     }
 

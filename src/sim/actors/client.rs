@@ -124,7 +124,7 @@ impl Client {
     ) {
         self.record_finished_calls(now, recorder);
         self.quiet_since = if more { None } else { self.quiet_since.or(Some(now)) };
-        if now >= self.undo_at() && self.calls.is_empty() {
+        if now >= self.undo_changes_at() && self.calls.is_empty() {
             self.undo_changes(now, recorder);
         }
         if more && now >= self.next_at {
@@ -144,7 +144,7 @@ impl Client {
             (true, _) => self.next_at,
             // Remaining changes are undone once all calls have finished.
             (false, true) if self.quiet_since.is_none() => 0,
-            (false, true) if self.calls.is_empty() => self.undo_at(),
+            (false, true) if self.calls.is_empty() => self.undo_changes_at(),
             (false, _) => u64::MAX,
         };
         own.min(self.calls.wake_at())
@@ -152,7 +152,7 @@ impl Client {
 
     /// Returns when the client should undo its changes. The delay lets crons fire in the healed
     /// world.
-    fn undo_at(&self) -> u64 {
+    fn undo_changes_at(&self) -> u64 {
         match self.quiet_since {
             Some(since) if self.rules_changed => since + crons::OBSERVED_MS,
             Some(_) | None => u64::MAX,

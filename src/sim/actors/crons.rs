@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_slots_pass() {
+    fn correct_cron_firings_pass_the_check() {
         let mut all = CronWatch::default();
         assert_eq!(
             check_fire(&mut all, 100_000, 102_000, submitted_slot(100_000), 100_005),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use fastrand::Rng;
 
 use crate::client::clock::ceil_ms;
-use crate::client::worker_protocol::Overtime;
+use crate::client::worker_protocol::LeaseDeadlines;
 use crate::jobs::job::{Body, OUTPUT_BYTES_MAX, Verdict};
 use crate::phrases::{KILLED_BY, TIMED_OUT};
 use crate::sim::actors::job_behaviour::JobBehaviour;
@@ -98,7 +98,7 @@ impl Command {
     /// Returns when the command gets `SIGTERM` and `SIGKILL` for its long lease, unless that has
     /// expired. No simulated job sets its own grace period.
     fn lease_signal_times(&self, base: u64) -> Option<(u64, u64)> {
-        let overtime = Overtime::new(self.lease_ms.filter(|_| !self.has_expired), None)?;
+        let overtime = LeaseDeadlines::new(self.lease_ms.filter(|_| !self.has_expired), None)?;
         let at = |overtime| base.saturating_add(ceil_ms(overtime));
         Some((at(overtime.stop), at(overtime.kill)))
     }

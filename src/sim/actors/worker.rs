@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{CallTag, JobSource, Profile, RunnerKind, Timing};
+use crate::client::worker_protocol::{CallTag, JobSource, ProtocolConfig, RunnerKind, Timing};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{Assignment, Serves};
@@ -98,7 +98,7 @@ pub struct Worker {
     number: u64,
     rng: Rng,
     behaviour: JobBehaviour,
-    profile: Profile,
+    profile: ProtocolConfig,
     /// `None` while the worker is dead.
     process: Option<Process>,
     inherited: InheritedState,
@@ -143,7 +143,7 @@ impl Worker {
             _ => Serves::Payloads(vec![queue(if rng.bool() { "a" } else { "b" })]),
         };
         let is_large = resources::is_large_worker(number);
-        let profile = Profile {
+        let profile = ProtocolConfig {
             resources: resources::worker_resources(number),
             selection: Selection::default(),
             worker: name(number),
@@ -406,7 +406,7 @@ impl Worker {
         self.mark_attempts_at_risk(now);
         self.running
             .iter()
-            .for_each(|(job, fence, _)| self.leases.protect_if_long_leased(*job, *fence));
+            .for_each(|(job, fence, _)| self.leases.record_lease_guarantee(*job, *fence));
         if has_ended {
             let with_node = self.host_node.as_ref().is_some_and(|home| home.is_stopping);
             let until = if with_node { u64::MAX } else { now + self.rng.u64(0..4000) };

@@ -7,13 +7,15 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{CallTag, DriverAction, Profile, RunnerKind, WorkerProtocol};
+use crate::client::worker_protocol::{
+    CallTag, DriverAction, ProtocolConfig, RunnerKind, WorkerProtocol,
+};
 use crate::jobs::job::Serves;
 use crate::sim::actors::groups::random_next_step;
 use crate::sim::actors::guard::{Guard, Message};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::workflows::is_hanging_job;
-use crate::sim::checks::worker_conduct::ConductChecker;
+use crate::sim::checks::worker_conduct::ProtocolChecker;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, Incarnation, JobId};
 use crate::wire::message::Reply;
@@ -33,7 +35,7 @@ pub(in crate::sim) type Call = (CallTag, Request, Duration);
 pub(in crate::sim) struct InheritedState {
     /// The reports saved in the node's data directory.
     saved_reports: Option<SavedReports>,
-    conduct: ConductChecker,
+    conduct: ProtocolChecker,
 }
 
 #[derive(Debug)]
@@ -51,11 +53,11 @@ pub(in crate::sim) struct Process {
 enum Runtime {
     /// Holds each handler's job and finish time.
     Handlers(Box<WorkerProtocol>, BTreeMap<Fence, (JobId, u64)>),
-    Commands(Box<Commands>),
+    Commands(Box<CommandRuntime>),
 }
 
 #[derive(Debug)]
-struct Commands {
+struct CommandRuntime {
     supervisor: Supervisor,
     /// `None` once the worker knows that the guard has exited.
     guard: Option<Guard>,
@@ -69,7 +71,7 @@ struct Commands {
 
 impl Process {
     pub(in crate::sim) fn new(
-        profile: Profile,
+        profile: ProtocolConfig,
         first: Incarnation,
         behaviour: JobBehaviour,
         inherited: InheritedState,
@@ -85,7 +87,7 @@ impl Process {
             RunnerKind::Commands => {
                 let exec = (profile.serves != Serves::Commands).then(|| vec!["cat".into()]);
                 let left = inherited.saved_reports.clone();
-                Runtime::Commands(Box::new(Commands {
+                Runtime::Commands(Box::new(CommandRuntime {
                     supervisor: Supervisor::new(profile, exec, first, left, seed, Moment(now)),
                     guard: Some(Guard::new(behaviour, rng.fork())),
                     unattended: BTreeSet::new(),
@@ -267,7 +269,7 @@ impl Process {
     }
 }
 
-impl Commands {
+impl CommandRuntime {
     /// Exchanges messages between the worker and the guard until both are idle.
     fn step(
         &mut self,

@@ -6,14 +6,14 @@ use crate::jobs::command::Event;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
-use crate::sim::checks::ordering::OrderWatch;
+use crate::sim::checks::ordering::OrderChecker;
 use crate::sim::violation::Violation;
 
 /// Checks the jobs that an entry has assigned.
 pub(super) fn check_assignments(
     machine: &Machine,
     events: &[Event],
-    order: &OrderWatch,
+    order: &OrderChecker,
 ) -> Result<(), Violation> {
     for event in events {
         let Event::Assigned { job, .. } = event else { continue };

@@ -21,7 +21,7 @@ use crate::types::{Fence, JobId};
 /// Maximum number of attempts or writes that are remembered.
 const REMEMBERED_MAX: usize = 8192;
 
-/// What a worker tells [`CheckpointWatch`].
+/// What a worker tells [`CheckpointChecker`].
 #[derive(Clone, Debug)]
 pub(in crate::sim) enum StepEvent {
     /// An attempt has run the code of the step with this name.
@@ -33,7 +33,7 @@ pub(in crate::sim) enum StepEvent {
 type Saved = BTreeMap<String, (Bytes, u64)>;
 
 #[derive(Debug, Default)]
-pub(super) struct CheckpointWatch {
+pub(super) struct CheckpointChecker {
     /// By sequence number, because an id can be used again.
     jobs: BTreeMap<u64, Saved>,
     /// The names that were saved when each attempt was assigned, unless there were none.
@@ -58,7 +58,7 @@ fn stored_checkpoints(machine: &Machine, id: JobId) -> Saved {
     all.into_iter().map(|it| (it.name, (it.value, it.version))).collect_map()
 }
 
-impl CheckpointWatch {
+impl CheckpointChecker {
     pub(super) fn counts(&self) -> (u64, u64) {
         self.counts
     }

@@ -15,9 +15,9 @@ type Detachment = (JobId, Index);
 
 /// When each lease ends for each node: one lease after the node's process first saw the detachment.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct ExpiryWatch(BTreeMap<NodeId, (u64, BTreeMap<Detachment, u64>)>);
+pub(in crate::sim) struct ExpiryChecker(BTreeMap<NodeId, (u64, BTreeMap<Detachment, u64>)>);
 
-impl ExpiryWatch {
+impl ExpiryChecker {
     /// Records a node's detached attempts. `life` identifies the node's process.
     pub(in crate::sim) fn record_detachments(
         &mut self,

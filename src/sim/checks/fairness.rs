@@ -17,7 +17,7 @@ const PASSES_MAX: usize = 3;
 
 /// Who started a job while another job was waiting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rival {
+enum Competitor {
     Queue(QueueName),
     /// A group in the waiting job's queue, or the jobs without a group.
     Group(Option<GroupName>, Class),
@@ -25,18 +25,18 @@ enum Rival {
 
 /// The entries in which rivals passed one job.
 #[derive(Debug)]
-struct Passes {
+struct Overtakes {
     queue: QueueName,
     group: Option<GroupName>,
-    by: BTreeMap<Rival, Vec<Index>>,
+    by: BTreeMap<Competitor, Vec<Index>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FairnessWatch {
-    waiting: BTreeMap<JobId, Passes>,
+pub(super) struct FairnessChecker {
+    waiting: BTreeMap<JobId, Overtakes>,
 }
 
-impl FairnessWatch {
+impl FairnessChecker {
     /// Records that a job is no longer ready.
     pub(super) fn remove(&mut self, job: JobId) {
         self.waiting.remove(&job);
@@ -46,7 +46,7 @@ impl FairnessWatch {
     pub(super) fn record_scheduling_turn(&mut self, job: &Job) {
         for passes in self.waiting.values_mut().filter(|it| it.queue == job.queue) {
             let is_own_group = passes.group.as_ref() == job.group();
-            passes.by.retain(|rival, _| !is_own_group && matches!(rival, Rival::Group(..)));
+            passes.by.retain(|rival, _| !is_own_group && matches!(rival, Competitor::Group(..)));
         }
     }
 
@@ -82,10 +82,10 @@ impl FairnessWatch {
             return Ok(());
         }
         let rival = match waiting.queue == started.queue {
-            true => Rival::Group(started.group().cloned(), started.class()),
-            false => Rival::Queue(started.queue.clone()),
+            true => Competitor::Group(started.group().cloned(), started.class()),
+            false => Competitor::Queue(started.queue.clone()),
         };
-        let passes = self.waiting.entry(waiting.id).or_insert_with(|| Passes {
+        let passes = self.waiting.entry(waiting.id).or_insert_with(|| Overtakes {
             queue: waiting.queue.clone(),
             group: waiting.group().cloned(),
             by: BTreeMap::new(),

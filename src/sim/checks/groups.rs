@@ -13,7 +13,7 @@ use crate::jobs::next_step::NextStep;
 use crate::jobs::queue_rules::Rate;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::sim::checks::ordering::OrderWatch;
+use crate::sim::checks::ordering::OrderChecker;
 use crate::sim::violation::Violation;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 
@@ -56,7 +56,7 @@ impl Failures {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct GroupWatch {
+pub(super) struct GroupChecker {
     /// The unfinished jobs that have a group or a unique key.
     unfinished: BTreeSet<JobId>,
     rules: BTreeMap<QueueName, GroupRules>,
@@ -70,7 +70,7 @@ pub(super) struct GroupWatch {
     not_before: BTreeMap<JobId, Millis>,
 }
 
-impl GroupWatch {
+impl GroupChecker {
     /// Forgets the history, and adopts a machine's rules. The caller then tracks all unfinished
     /// jobs.
     pub(super) fn reset_to(&mut self, machine: &Machine) {
@@ -183,7 +183,7 @@ impl GroupWatch {
         &mut self,
         machine: &Machine,
         events: &[Event],
-        order: &OrderWatch,
+        order: &OrderChecker,
     ) -> Result<(), Violation> {
         for event in events {
             let Event::Assigned { job, .. } = event else { continue };
@@ -238,7 +238,7 @@ impl GroupWatch {
         machine: &Machine,
         job: &Job,
         key: &Key,
-        order: &OrderWatch,
+        order: &OrderChecker,
     ) -> Result<(), String> {
         let (now, rules) = (machine.now(), self.rules_of(key));
         if self.held_until.get(key).is_some_and(|until| *until > now) {

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use crate::raft::message::Message;
-use crate::sim::cluster::storage::Durable;
+use crate::sim::cluster::storage::DurableState;
 use crate::sim::violation::Violation;
 use crate::types::{Index, NodeId, Term};
 
 /// The entry that a healing node must reach, as specified by a leader.
 #[derive(Clone, Copy, Debug)]
-struct Goal {
+struct HealingTarget {
     term: Term,
     index: Index,
 }
@@ -23,7 +23,7 @@ struct HealingRequest {
     committed: (Index, Term),
     /// For each leader and term, the leader's last index when the request first arrived.
     leader_last_index: BTreeMap<(NodeId, Term), Index>,
-    goals: Vec<Goal>,
+    goals: Vec<HealingTarget>,
 }
 
 /// The open requests, by healing node.
@@ -69,7 +69,7 @@ impl HealingRequests {
                          committed entry that was appended after the request"
                     ));
                 }
-                asked.goals.push(Goal { term: *term, index: *index });
+                asked.goals.push(HealingTarget { term: *term, index: *index });
                 Ok(())
             }
             Message::ReadIndex { healing: false, .. }
@@ -104,7 +104,7 @@ impl HealingRequests {
     pub(in crate::sim) fn check_healed(
         &mut self,
         node: NodeId,
-        disk: &Durable,
+        disk: &DurableState,
     ) -> Result<(), Violation> {
         let Some(HealingRequest { committed: (index, term), goals, .. }) = self.0.remove(&node)
         else {
@@ -122,7 +122,7 @@ impl HealingRequests {
         let reach = disk.last.max(disk.snapshot);
         // The node may already have voted in the response's term, so it must be unable to vote in
         // that term again.
-        let is_met = |goal: &Goal| {
+        let is_met = |goal: &HealingTarget| {
             let has_term = disk.hard.term > goal.term
                 || disk.hard.term == goal.term && disk.hard.vote.is_some();
             reach >= goal.index && has_term
@@ -193,7 +193,7 @@ mod tests {
         questions
     }
 
-    fn disk(last: u64, hard: HardState) -> Durable {
+    fn disk(last: u64, hard: HardState) -> DurableState {
         let entry = |index| Entry {
             index: Index(index),
             term: Term(4),
@@ -201,7 +201,7 @@ mod tests {
             data: bytes::Bytes::new(),
         };
         let entries = (1..=last).map(entry).collect();
-        let mut disk = Durable::default();
+        let mut disk = DurableState::default();
         disk.record_batch(&Persist { hard_state: Some(hard), entries, ..Persist::default() });
         disk
     }

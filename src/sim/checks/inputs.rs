@@ -10,7 +10,7 @@ use crate::types::{JobId, Level};
 
 /// The jobs that keep their inputs.
 #[derive(Debug, Default)]
-pub(super) struct InputWatch(BTreeMap<JobId, Reader>);
+pub(super) struct InputChecker(BTreeMap<JobId, Reader>);
 
 #[derive(Debug)]
 struct Reader {
@@ -31,7 +31,7 @@ impl Reader {
     }
 }
 
-impl InputWatch {
+impl InputChecker {
     /// Checks the state after an entry. Only an explicit purge may remove an input.
     pub(super) fn on_applied(
         &mut self,

@@ -64,14 +64,14 @@ impl LeaseCounts {
 
 /// The single start that an at-most-once job may have. A submit or a manual retry allows one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Permit {
+struct StartPermit {
     sequence: u64,
     job: JobId,
     attempts_before_retry: u32,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LeaseWatch {
+pub(super) struct LeaseChecker {
     /// The attempts that had long leases after the last entry.
     attempts: BTreeMap<Fence, LeasedAttempt>,
     /// The longest committed lease of each attempt, also after its end.
@@ -79,14 +79,14 @@ pub(super) struct LeaseWatch {
     /// Lower fences may have been granted leases by skipped entries.
     checked_from: Fence,
     protected: BTreeMap<Fence, JobId>,
-    /// The attempts whose leases have ended since the last [`LeaseWatch::take_ended`].
+    /// The attempts whose leases have ended since the last [`LeaseChecker::take_ended`].
     ended: Vec<(JobId, Fence)>,
-    permits: BTreeMap<Fence, Permit>,
-    used_permits: BTreeMap<Permit, Fence>,
+    permits: BTreeMap<Fence, StartPermit>,
+    used_permits: BTreeMap<StartPermit, Fence>,
     counts: LeaseCounts,
 }
 
-impl LeaseWatch {
+impl LeaseChecker {
     pub(super) fn counts(&self) -> LeaseCounts {
         self.counts
     }
@@ -176,7 +176,8 @@ impl LeaseWatch {
                 && let Some(job) = machine.job(*job).filter(|it| it.options().is_at_most_once())
             {
                 let attempts_before_retry = job.extra.as_ref().map_or(0, |extra| extra.forgiven);
-                let permit = Permit { sequence: job.sequence, job: job.id, attempts_before_retry };
+                let permit =
+                    StartPermit { sequence: job.sequence, job: job.id, attempts_before_retry };
                 self.permits.insert(*fence, permit);
                 trim_to_highest_keys(&mut self.permits, REMEMBERED_MAX);
             }

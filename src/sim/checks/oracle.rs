@@ -10,7 +10,7 @@ use crate::replica::core::Replica;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::healing;
 use crate::sim::checks::quorums;
-use crate::sim::cluster::storage::Durable;
+use crate::sim::cluster::storage::DurableState;
 use crate::sim::violation::Violation;
 use crate::sim::world::node_index;
 use crate::types::{DirId, Index, NodeId, Term};
@@ -155,7 +155,7 @@ impl Oracle {
         &mut self,
         node: NodeId,
         replica: &Replica<W>,
-        durable: &[Durable],
+        durable: &[DurableState],
     ) -> Result<(), Violation> {
         let raft = replica.raft();
         if raft.is_healing() && raft.role() != Role::Follower {
@@ -274,7 +274,7 @@ impl Oracle {
         node: NodeId,
         replica: &Replica<W>,
         before: Index,
-        durable: &[Durable],
+        durable: &[DurableState],
     ) -> Result<(), Violation> {
         let raft = replica.raft();
         let commit = raft.commit_index();
@@ -368,7 +368,7 @@ pub(in crate::sim) fn check_sent_state_is_durable(
     from: NodeId,
     to: NodeId,
     message: &Message,
-    disk: &Durable,
+    disk: &DurableState,
 ) -> Result<(), Violation> {
     let hard = disk.hard;
     let fail = |what: &str| {

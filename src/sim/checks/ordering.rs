@@ -57,7 +57,7 @@ impl PriorState {
 
 /// Tracks withdrawn attempts from the log's commands, independently of the machine's own record.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct OrderWatch {
+pub(in crate::sim) struct OrderChecker {
     /// These rules require a minimum cluster level. This is when the checker first saw that level.
     since_ms: Option<Millis>,
     /// For each withdrawn attempt, the job's state at the withdrawal and the time of the
@@ -65,7 +65,7 @@ pub(in crate::sim) struct OrderWatch {
     stopping: BTreeMap<Fence, (Arc<Job>, Millis)>,
 }
 
-impl OrderWatch {
+impl OrderChecker {
     /// Forgets the withdrawn attempts. The skipped entries may have confirmed that those attempts
     /// stopped.
     pub(in crate::sim) fn reset(&mut self) {

@@ -22,15 +22,15 @@ use crate::sim::actors::watcher::Told;
 use crate::sim::checks::array_limits;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::sim::checks::bulk::BulkStep;
-use crate::sim::checks::checkpoints::{CheckpointWatch, StepEvent, running_fences};
-use crate::sim::checks::fairness::FairnessWatch;
-use crate::sim::checks::groups::{Failures, GroupWatch};
-use crate::sim::checks::inputs::InputWatch;
-use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
-use crate::sim::checks::ordering::{OrderWatch, PriorState};
-use crate::sim::checks::resources::ResourceWatch;
+use crate::sim::checks::checkpoints::{CheckpointChecker, StepEvent, running_fences};
+use crate::sim::checks::fairness::FairnessChecker;
+use crate::sim::checks::groups::{Failures, GroupChecker};
+use crate::sim::checks::inputs::InputChecker;
+use crate::sim::checks::leases::{LeaseChecker, LeaseCounts};
+use crate::sim::checks::ordering::{OrderChecker, PriorState};
+use crate::sim::checks::resources::ResourceChecker;
 use crate::sim::checks::signals::SignalWatch;
-use crate::sim::checks::stale_inputs::StaleInputWatch;
+use crate::sim::checks::stale_inputs::StaleInputChecker;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
@@ -45,7 +45,7 @@ const REMEMBERED_MAX: usize = 8192;
 const PAGE: usize = 1000;
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct ReadyJob {
     job: JobId,
     /// The index at which the job became ready.
     since: Index,
@@ -103,7 +103,7 @@ fn without_author(command: &Command) -> &Command {
 #[derive(Debug, Default)]
 pub struct Reference {
     machine: Machine,
-    line: BTreeMap<u64, Waiting>,
+    line: BTreeMap<u64, ReadyJob>,
     held: BTreeSet<JobId>,
     /// The members of batches in `line`. An array's limit may hold one again without an event.
     ready_members: BTreeSet<JobId>,
@@ -130,15 +130,15 @@ pub struct Reference {
     assignments: u64,
     bulk_comparisons: u64,
     crons: CronWatch,
-    order: OrderWatch,
-    inputs: InputWatch,
-    groups: GroupWatch,
-    fairness: FairnessWatch,
-    leases: LeaseWatch,
-    resources: ResourceWatch,
-    checkpoints: CheckpointWatch,
+    order: OrderChecker,
+    inputs: InputChecker,
+    groups: GroupChecker,
+    fairness: FairnessChecker,
+    leases: LeaseChecker,
+    resources: ResourceChecker,
+    checkpoints: CheckpointChecker,
     signals: SignalWatch,
-    stale_inputs: StaleInputWatch,
+    stale_inputs: StaleInputChecker,
 }
 
 impl Reference {
@@ -416,9 +416,9 @@ impl Reference {
         self.resources.reset_to(machine);
         self.checkpoints.reset_to(machine);
         self.signals = SignalWatch::default();
-        self.inputs = InputWatch::default();
-        self.stale_inputs = StaleInputWatch::default();
-        self.fairness = FairnessWatch::default();
+        self.inputs = InputChecker::default();
+        self.stale_inputs = StaleInputChecker::default();
+        self.fairness = FairnessChecker::default();
         for status in [Status::Pending, Status::Running] {
             let mut filter = Filter { status: Some(status), limit: PAGE, ..Filter::default() };
             loop {
@@ -444,7 +444,7 @@ impl Reference {
             self.fairness.remove(id);
             self.resources.remove(id);
         } else {
-            self.line.entry(place).or_insert(Waiting { job: id, since });
+            self.line.entry(place).or_insert(ReadyJob { job: id, since });
             self.ready_members.extend(job.batch().map(|_| id));
         }
         match job.is_held() {

@@ -17,7 +17,7 @@ const PASSES_MAX: usize = 5;
 
 /// What a worker was told about a sized attempt.
 #[derive(Debug)]
-struct Holding {
+struct HeldResources {
     job: JobId,
     worker: WorkerId,
     slots: u32,
@@ -27,14 +27,14 @@ struct Holding {
 type Rival = (QueueName, Option<GroupName>);
 
 #[derive(Debug, Default)]
-pub(super) struct ResourceWatch {
+pub(super) struct ResourceChecker {
     /// The sized attempts that may still be running. They are tracked apart from the grants.
-    holdings: BTreeMap<Fence, Holding>,
+    holdings: BTreeMap<Fence, HeldResources>,
     passes: BTreeMap<JobId, BTreeMap<Rival, Vec<Index>>>,
     sized_starts: u64,
 }
 
-impl ResourceWatch {
+impl ResourceChecker {
     pub(super) fn sized_job_start_count(&self) -> u64 {
         self.sized_starts
     }
@@ -48,7 +48,7 @@ impl ResourceWatch {
                 (grant.job, grant.worker.clone(), grant.resources.clone());
             self.holdings.insert(
                 grant.fence,
-                Holding { job, worker, slots: grant.extra_slots + 1, resources },
+                HeldResources { job, worker, slots: grant.extra_slots + 1, resources },
             );
         }
     }
@@ -64,7 +64,7 @@ impl ResourceWatch {
         machine: &Machine,
         events: &[Event],
     ) -> Result<(), Violation> {
-        self.holdings.retain(|fence, Holding { job, .. }| {
+        self.holdings.retain(|fence, HeldResources { job, .. }| {
             machine
                 .job(*job)
                 .is_some_and(|it| it.status == Status::Running && it.fence() == Some(*fence))
@@ -86,7 +86,7 @@ impl ResourceWatch {
                     ));
                 }
                 let (job, worker, slots) = (*job, worker.clone(), size.slots());
-                self.holdings.insert(*fence, Holding { job, worker, slots, resources });
+                self.holdings.insert(*fence, HeldResources { job, worker, slots, resources });
                 self.sized_starts += 1;
                 // The jobs behind this one have not had their turn yet.
                 let place = |id| machine.job(id).map(|job| job.place());
@@ -106,7 +106,11 @@ impl ResourceWatch {
                 worker.slots, worker.id
             ));
         }
-        let offer = machine.allocations().offer_of(&worker.id).unwrap_or(&Resources::NONE).clone();
+        let offer = machine
+            .allocations()
+            .declared_resources_of(&worker.id)
+            .unwrap_or(&Resources::NONE)
+            .clone();
         for (name, offered) in offer.iter() {
             let held: Vec<&Resource> = own().filter_map(|it| it.resources.get(name)).collect();
             let mut devices = offered.devices().to_vec();

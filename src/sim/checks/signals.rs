@@ -68,7 +68,7 @@ impl SignalWatch {
         self.0.retain(|id, _| machine.job(*id).is_some());
         for (id, waits) in &mut self.0 {
             let (Some(job), now) = (machine.job(*id), machine.now()) else { continue };
-            waits.follow_manual_changes(job, command);
+            waits.apply_retry_or_run_now(job, command);
             match (command, outcome) {
                 (Command::WaitForSignal(request), Outcome::WaitState(Ok(found)))
                     if request.job == *id =>
@@ -87,7 +87,7 @@ impl SignalWatch {
 }
 
 impl JobWaits {
-    fn follow_manual_changes(&mut self, job: &Job, command: &Command) {
+    fn apply_retry_or_run_now(&mut self, job: &Job, command: &Command) {
         if self.has_finished && !job.status.is_final() {
             let reopened = self.last_timeout.take();
             let is_restart = matches!(command, Command::RestartJob(..));

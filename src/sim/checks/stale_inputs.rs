@@ -24,9 +24,9 @@ struct ObservedInput {
 /// For each job by sequence number, the inputs that its last attempt without checkpoints found.
 /// All of the job's checkpoints are from that attempt or later ones.
 #[derive(Debug, Default)]
-pub(super) struct StaleInputWatch(BTreeMap<u64, Vec<ObservedInput>>);
+pub(super) struct StaleInputChecker(BTreeMap<u64, Vec<ObservedInput>>);
 
-impl StaleInputWatch {
+impl StaleInputChecker {
     /// Checks the state after an entry.
     pub(super) fn on_applied(
         &mut self,

@@ -22,7 +22,7 @@ use crate::worker::supervisor::{Action, Input};
 
 /// The checks' state for one worker.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct ConductChecker {
+pub(in crate::sim) struct ProtocolChecker {
     /// When the last acknowledged heartbeat or registration was sent.
     acknowledged: Moment,
     /// The registered incarnation. Any event that may cost a job an attempt clears this field.
@@ -45,7 +45,7 @@ pub(in crate::sim) struct ConductChecker {
     supports_leases: bool,
 }
 
-impl ConductChecker {
+impl ProtocolChecker {
     /// Observes an input before the worker handles it. `own` is the worker's incarnation.
     pub(in crate::sim) fn observe_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {

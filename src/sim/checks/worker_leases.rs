@@ -15,7 +15,7 @@ const MARGIN_MS: u64 = 100;
 /// Maximum number of leases to remember. A process gets fewer while one attempt runs.
 const LEASES_MAX: usize = 4096;
 
-/// What a worker tells [`super::leases::LeaseWatch`].
+/// What a worker tells [`super::leases::LeaseChecker`].
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) enum Observation {
     /// The cluster has told the worker that an attempt has this lease.
@@ -94,7 +94,7 @@ impl WorkerLeases {
     }
 
     /// Protects a running attempt if it has a long lease.
-    pub(in crate::sim) fn protect_if_long_leased(&mut self, job: JobId, fence: Fence) {
+    pub(in crate::sim) fn record_lease_guarantee(&mut self, job: JobId, fence: Fence) {
         if self.leases.contains_key(&fence)
             && !self.exposed.contains(&fence)
             && self.protected.insert(fence)

@@ -181,7 +181,7 @@ pub struct SimFile {
 
 /// How much of a call takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
+enum CallEffect {
     Whole,
     Half,
     /// The call fails, and the unsynced data is marked clean.
@@ -194,25 +194,25 @@ impl SimDisk {
     }
 
     /// Counts a mutating call, and returns how much of it takes effect.
-    fn begin_mutating_call(state: &mut State) -> io::Result<Extent> {
+    fn begin_mutating_call(state: &mut State) -> io::Result<CallEffect> {
         match state.pending_fault {
-            PendingFault::None => Ok(Extent::Whole),
+            PendingFault::None => Ok(CallEffect::Whole),
             PendingFault::CutAfter(0) => {
                 state.pending_fault = PendingFault::PowerOff;
-                Ok(Extent::Half)
+                Ok(CallEffect::Half)
             }
             PendingFault::CutAfter(calls) => {
                 state.pending_fault = PendingFault::CutAfter(calls - 1);
-                Ok(Extent::Whole)
+                Ok(CallEffect::Whole)
             }
             PendingFault::PowerOff => Err(power_off_error()),
             PendingFault::FailAfter(0) => {
                 state.pending_fault = PendingFault::None;
-                Ok(Extent::Fail)
+                Ok(CallEffect::Fail)
             }
             PendingFault::FailAfter(calls) => {
                 state.pending_fault = PendingFault::FailAfter(calls - 1);
-                Ok(Extent::Whole)
+                Ok(CallEffect::Whole)
             }
         }
     }
@@ -319,11 +319,11 @@ impl SimDisk {
     }
 }
 
-fn fail_unless_completed(leave: Extent) -> io::Result<()> {
+fn fail_unless_completed(leave: CallEffect) -> io::Result<()> {
     match leave {
-        Extent::Whole => Ok(()),
-        Extent::Half => Err(power_off_error()),
-        Extent::Fail => Err(io::Error::other("input/output error")),
+        CallEffect::Whole => Ok(()),
+        CallEffect::Half => Err(power_off_error()),
+        CallEffect::Fail => Err(io::Error::other("input/output error")),
     }
 }
 
@@ -415,9 +415,11 @@ impl DiskFile for SimFile {
         let mut content = lock(&self.content);
         let leave = SimDisk::begin_mutating_call(&mut state)?;
         match leave {
-            Extent::Whole => content.write(bytes, offset),
-            Extent::Half => content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset),
-            Extent::Fail => {}
+            CallEffect::Whole => content.write(bytes, offset),
+            CallEffect::Half => {
+                content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset)
+            }
+            CallEffect::Fail => {}
         }
         fail_unless_completed(leave)
     }
@@ -426,9 +428,9 @@ impl DiskFile for SimFile {
         let leave = SimDisk::begin_mutating_call(&mut self.disk.state())?;
         let mut content = lock(&self.content);
         match leave {
-            Extent::Whole => content.sync(),
-            Extent::Half => {}
-            Extent::Fail => content.fail_sync(),
+            CallEffect::Whole => content.sync(),
+            CallEffect::Half => {}
+            CallEffect::Fail => content.fail_sync(),
         }
         fail_unless_completed(leave)
     }

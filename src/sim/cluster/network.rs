@@ -2,14 +2,14 @@
 
 use fastrand::Rng;
 
-use crate::sim::faults::Nodes;
+use crate::sim::faults::NodeSet;
 use crate::types::NodeId;
 
 /// Drops messages from one set of nodes to another.
 #[derive(Clone, Copy, Debug)]
 struct Partition {
-    from: Nodes,
-    to: Nodes,
+    from: NodeSet,
+    to: NodeSet,
     both: bool,
     /// The partition alternates on and off at this interval. 0 keeps it on.
     flap_ms: u64,
@@ -19,12 +19,12 @@ struct Partition {
 
 /// A value that expires.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::sim) struct Temporary<T> {
+pub(in crate::sim) struct Expiring<T> {
     value: T,
     until: u64,
 }
 
-impl<T: Copy> Temporary<T> {
+impl<T: Copy> Expiring<T> {
     pub(in crate::sim) fn new(value: T, until: u64) -> Self {
         Self { value, until }
     }
@@ -39,12 +39,12 @@ pub(in crate::sim) struct Network {
     pub(in crate::sim) rng: Rng,
     partitions: Vec<Partition>,
     delay_ms_max: u64,
-    pub(in crate::sim) loss_percent: Temporary<u32>,
-    pub(in crate::sim) duplicate_percent: Temporary<u32>,
-    pub(in crate::sim) delay: Temporary<u64>,
-    pub(in crate::sim) misrouted: Temporary<u32>,
+    pub(in crate::sim) loss_percent: Expiring<u32>,
+    pub(in crate::sim) duplicate_percent: Expiring<u32>,
+    pub(in crate::sim) delay: Expiring<u64>,
+    pub(in crate::sim) misrouted: Expiring<u32>,
     /// The bytes that each node can send per second. See `uplinks.rs`.
-    pub(in crate::sim) bandwidth: Temporary<u64>,
+    pub(in crate::sim) bandwidth: Expiring<u64>,
 }
 
 impl Network {
@@ -53,11 +53,11 @@ impl Network {
             delay_ms_max: rng.u64(1..5),
             rng,
             partitions: Vec::new(),
-            loss_percent: Temporary::default(),
-            duplicate_percent: Temporary::default(),
-            delay: Temporary::default(),
-            misrouted: Temporary::default(),
-            bandwidth: Temporary::default(),
+            loss_percent: Expiring::default(),
+            duplicate_percent: Expiring::default(),
+            delay: Expiring::default(),
+            misrouted: Expiring::default(),
+            bandwidth: Expiring::default(),
         }
     }
 
@@ -65,8 +65,8 @@ impl Network {
     pub(in crate::sim) fn partition(
         &mut self,
         now: u64,
-        from: Nodes,
-        to: Nodes,
+        from: NodeSet,
+        to: NodeSet,
         both: bool,
         flap_ms: u64,
         for_ms: u64,
@@ -126,9 +126,9 @@ impl Network {
     /// Removes all network faults.
     pub(in crate::sim) fn heal(&mut self) {
         self.partitions.clear();
-        self.loss_percent = Temporary::default();
-        self.duplicate_percent = Temporary::default();
-        self.delay = Temporary::default();
-        self.misrouted = Temporary::default();
+        self.loss_percent = Expiring::default();
+        self.duplicate_percent = Expiring::default();
+        self.delay = Expiring::default();
+        self.misrouted = Expiring::default();
     }
 }

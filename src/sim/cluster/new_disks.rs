@@ -6,7 +6,7 @@ use crate::raft::core::{Raft, Role};
 use crate::raft::effects::Persist;
 use crate::sim::cluster::disk::SimDisk;
 use crate::sim::event::EventKind;
-use crate::sim::faults::Nodes;
+use crate::sim::faults::NodeSet;
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, node_index};
 use crate::types::{Index, NodeId};
@@ -21,7 +21,7 @@ pub(in crate::sim) struct OldDisk {
 impl World {
     /// Temporarily gives nodes empty disks. Every other node must have durably recorded the cluster
     /// and these nodes' directories.
-    pub(in crate::sim) fn swap_in_empty_disks(&mut self, who: Nodes, for_ms: u64) {
+    pub(in crate::sim) fn swap_in_empty_disks(&mut self, who: NodeSet, for_ms: u64) {
         let is_safe = self.nodes.iter().all(|node| {
             let is_whole =
                 !node.is_damaged && node.pending_damage.is_none() && node.down_reason.is_none();
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// Returns whether a running node has durably recorded the directories of all these nodes.
-    fn has_recorded_dirs(&self, id: NodeId, who: Nodes) -> bool {
+    fn has_recorded_dirs(&self, id: NodeId, who: NodeSet) -> bool {
         let raft = self.replica(id).map(|replica| replica.raft());
         let known = raft.and_then(|raft| raft.configuration_at(raft.durable_index()));
         known.is_some_and(|known| {

@@ -9,7 +9,7 @@ use crate::replica::core::Replica;
 use crate::replica::input::Input;
 use crate::replica::view::View;
 use crate::sim::cluster::disk::SimDisk;
-use crate::sim::cluster::network::Temporary;
+use crate::sim::cluster::network::Expiring;
 use crate::sim::cluster::new_disks::OldDisk;
 use crate::sim::cluster::storage::Store;
 use crate::sim::event::Requester;
@@ -66,11 +66,11 @@ pub(in crate::sim) struct Node {
     pub(in crate::sim) waiting: Vec<Input<Requester>>,
     /// The latest report of each peer that the replica has not seen yet.
     pub(in crate::sim) conditions: BTreeMap<NodeId, (DirId, Condition)>,
-    pub(in crate::sim) starved: Temporary<u64>,
+    pub(in crate::sim) starved: Expiring<u64>,
     /// Syncs take up to this long.
-    pub(in crate::sim) slow: Temporary<u64>,
+    pub(in crate::sim) slow: Expiring<u64>,
     /// Syncs take at least this long.
-    pub(in crate::sim) throttled: Temporary<u64>,
+    pub(in crate::sim) throttled: Expiring<u64>,
     pub(in crate::sim) hung_until: u64,
     pub(in crate::sim) full_until: u64,
     /// Whether the node's disk was damaged and the node has not healed yet.
@@ -122,9 +122,9 @@ impl Node {
             wall_ahead_ms,
             waiting: Vec::new(),
             conditions: BTreeMap::new(),
-            starved: Temporary::default(),
-            throttled: Temporary::default(),
-            slow: Temporary::default(),
+            starved: Expiring::default(),
+            throttled: Expiring::default(),
+            slow: Expiring::default(),
             hung_until: 0,
             full_until: 0,
             is_damaged: false,

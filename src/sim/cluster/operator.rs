@@ -13,9 +13,9 @@ use crate::raft::configuration::Member;
 use crate::replica::input::Input;
 use crate::sim::actors::Actor;
 use crate::sim::cluster::node::Node;
-use crate::sim::cluster::storage::Durable;
+use crate::sim::cluster::storage::DurableState;
 use crate::sim::event::{Caller, EventKind, Requester};
-use crate::sim::faults::{Nodes, OperatorTask};
+use crate::sim::faults::{NodeSet, OperatorTask};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, node_index};
 use crate::storage::identity::{self, Mark, UNNAMED};
@@ -64,11 +64,11 @@ impl World {
         let known = self.oracle.members().clone();
         let members: Vec<Member<'_>> = known.members().collect();
         let is_out = |member: &&Member<'_>| {
-            self.machine_of(**member).is_some_and(|node| node.down_reason.is_some())
+            self.node_of_member(**member).is_some_and(|node| node.down_reason.is_some())
         };
         let first = members.iter().find(is_out).filter(|_| rng.bool());
         let Some(member) = first.or(rng.choice(&members)).copied() else { return };
-        let Some(machine) = self.machine_of(member).map(|node| node.id) else { return };
+        let Some(machine) = self.node_of_member(member).map(|node| node.id) else { return };
         let has_spare = self.find_spare().is_some();
         match task {
             OperatorTask::Add => self.request_join(None, rng.u32(0..5) == 0),
@@ -84,8 +84,15 @@ impl World {
             OperatorTask::ReplaceRunning
                 if has_spare && self.can_lose_member(Some(member.id), None) =>
             {
-                let it = Nodes(1 << node_index(machine));
-                self.network.partition(self.now, it, Nodes(!it.0), true, 0, rng.u64(3_000..5_000));
+                let it = NodeSet(1 << node_index(machine));
+                self.network.partition(
+                    self.now,
+                    it,
+                    NodeSet(!it.0),
+                    true,
+                    0,
+                    rng.u64(3_000..5_000),
+                );
                 self.request_join(Some(member.id), false);
             }
             OperatorTask::BringBack => {
@@ -99,7 +106,7 @@ impl World {
         }
     }
 
-    fn machine_of(&self, member: Member<'_>) -> Option<&Node> {
+    fn node_of_member(&self, member: Member<'_>) -> Option<&Node> {
         self.nodes
             .iter()
             .find(|node| node.name == member.id && member.dir.is_none_or(|dir| dir == node.dir))
@@ -128,7 +135,7 @@ impl World {
         let is_hurt = |member: &Member<'_>| {
             Some(member.id) == loses
                 || self.operator.applicants.values().any(|new| new.id == Some(member.id))
-                || !self.machine_of(*member).is_some_and(is_whole)
+                || !self.node_of_member(*member).is_some_and(is_whole)
         };
         let (hurt, whole): (Vec<_>, Vec<_>) = self.oracle.members().members().partition(is_hurt);
         let stays = |it: &&Member<'_>| {
@@ -184,7 +191,7 @@ impl World {
             down_reason: Some(JOINING.into()),
             ..blank
         };
-        *durable = Durable::default();
+        *durable = DurableState::default();
         let made = identity::make(&node.disk, UNNAMED).expect("a new disk works");
         node.dir = made.dir;
         if replaces.is_some() {

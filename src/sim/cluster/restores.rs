@@ -46,7 +46,7 @@ const FILE: &str = "backup";
 
 /// The data saved from a node.
 #[derive(Clone)]
-struct Saved {
+struct SavedNodeData {
     /// The state that the node had applied.
     applied: Machine,
     /// This disk holds either a backup or the node's data directory after a power cut.
@@ -57,7 +57,7 @@ struct Saved {
 /// Uses a separate random generator, so that taking copies does not affect the world.
 pub(in crate::sim) struct Restores {
     rng: Rng,
-    saved: Vec<Saved>,
+    saved: Vec<SavedNodeData>,
     save_at: u64,
 }
 
@@ -85,7 +85,7 @@ impl Restores {
         self.saved.push(saved);
     }
 
-    fn save(&mut self, world: &World) -> Option<Saved> {
+    fn save(&mut self, world: &World) -> Option<SavedNodeData> {
         let node = self.rng.choice(&world.nodes).filter(|node| !node.is_damaged)?;
         let (replica, view) = (node.replica.as_ref()?, node.view.as_ref()?);
         if view.configuration.cluster.is_unknown() {
@@ -93,7 +93,11 @@ impl Restores {
         }
         let applied = replica.machine().clone();
         if self.rng.bool() {
-            return Some(Saved { applied, disk: node.disk.synced_copy(), is_backup: false });
+            return Some(SavedNodeData {
+                applied,
+                disk: node.disk.synced_copy(),
+                is_backup: false,
+            });
         }
         let head =
             Head::of(&applied, &view.configuration, node.id, view.term, node.wall(world.now));
@@ -101,7 +105,7 @@ impl Restores {
         // The node's disk may be failing right now.
         backup::write(&head, &applied, &mut bytes).ok()?;
         disk.create(FILE).ok()?.write_at(&bytes, 0).ok()?;
-        Some(Saved { applied, disk, is_backup: true })
+        Some(SavedNodeData { applied, disk, is_backup: true })
     }
 
     /// Runs the restored clusters after a world has ended.
@@ -123,7 +127,12 @@ impl Restores {
     }
 
     /// Builds a single-node world from saved data.
-    fn restore(&mut self, saved: &Saved, old: &Plan, now: u64) -> Result<World, Box<dyn Error>> {
+    fn restore(
+        &mut self,
+        saved: &SavedNodeData,
+        old: &Plan,
+        now: u64,
+    ) -> Result<World, Box<dyn Error>> {
         let mut plan = old.clone();
         (plan.seed, plan.nodes, plan.groups) = (self.rng.u64(..), 1, Groups::NONE);
         let mut world = World::new(plan);

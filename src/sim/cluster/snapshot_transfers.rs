@@ -10,7 +10,7 @@ use crate::raft::core::SendError;
 use crate::raft::effects::{Offer, SendSnapshot};
 use crate::replica::input::Input;
 use crate::sim::cluster::uplinks::Connection;
-use crate::sim::event::{EventKind, Step};
+use crate::sim::event::{EventKind, TransferStep};
 use crate::sim::settings::SCALED_WINDOW_BYTES;
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, node_index};
@@ -52,7 +52,7 @@ impl Transfers {
     }
 }
 
-enum End {
+enum TransferEnd {
     /// A retry may succeed.
     Broken,
     /// A retry would fail in the same way.
@@ -68,13 +68,13 @@ impl World {
             .in_progress
             .retain(|(sender, _), it| (*sender, it.send.to) != (from, send.to));
         let Some(to) = self.route_to(from, send.to) else {
-            let life = self.life(from);
+            let life = self.node_generation(from);
             return self.schedule_after(
                 1,
                 EventKind::SnapshotEnded { from, life, to: send.to, outcome: None },
             );
         };
-        let lives = (self.life(from), self.life(to));
+        let lives = (self.node_generation(from), self.node_generation(to));
         let transfers = &mut self.transfers;
         transfers.tokens += 1;
         let token = transfers.tokens;
@@ -86,7 +86,10 @@ impl World {
             Transfer { token, send, lives, attempt: 1, chunk_bytes, file: None, offset: None };
         transfers.in_progress.insert((from, to), transfer);
         let after = transfers.rng.u64(1..20);
-        self.schedule_after(after, EventKind::Bulk { from, to, token, step: Step::Connect });
+        self.schedule_after(
+            after,
+            EventKind::Bulk { from, to, token, step: TransferStep::Connect },
+        );
     }
 
     /// Aborts a transfer and notifies its sender.
@@ -94,12 +97,12 @@ impl World {
         let is_it =
             |(sender, _): &(NodeId, NodeId), it: &mut Transfer| (*sender, it.send.to) == (from, to);
         if self.transfers.in_progress.extract_if(.., is_it).count() > 0 {
-            let life = self.life(from);
+            let life = self.node_generation(from);
             self.schedule_after(1, EventKind::SnapshotEnded { from, life, to, outcome: None });
         }
     }
 
-    fn life(&self, id: NodeId) -> u64 {
+    fn node_generation(&self, id: NodeId) -> u64 {
         self.nodes.get(node_index(id)).map_or(0, |node| node.life)
     }
 
@@ -109,9 +112,9 @@ impl World {
         from: NodeId,
         to: NodeId,
         token: u64,
-        step: Step,
+        step: TransferStep,
     ) -> Result<(), Violation> {
-        let lives = (self.life(from), self.life(to));
+        let lives = (self.node_generation(from), self.node_generation(to));
         let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return Ok(()) };
         if transfer.token != token {
             return Ok(());
@@ -121,7 +124,7 @@ impl World {
             self.transfers.in_progress.remove(&(from, to));
             return Ok(());
         }
-        let met_anew = step == Step::Connect;
+        let met_anew = step == TransferStep::Connect;
         let same_peer = transfer.lives.1 == lives.1;
         if met_anew {
             transfer.lives = lives;
@@ -133,7 +136,7 @@ impl World {
             && self.network.can_reach(now, to, from);
         let there = self.replica(to).is_some();
         if !reaches || !there || !met_anew && !same_peer {
-            self.retry_or_end_transfer(from, to, End::Broken);
+            self.retry_or_end_transfer(from, to, TransferEnd::Broken);
             return Ok(());
         }
         let asleep = self.nodes.get(node_index(to)).map_or(0, |node| node.paused_until);
@@ -142,20 +145,21 @@ impl World {
             return Ok(());
         }
         match step {
-            Step::Connect => self.offer_snapshot(from, to, token),
-            Step::NoVerdict => {
+            TransferStep::Connect => self.offer_snapshot(from, to, token),
+            TransferStep::NoVerdict => {
                 let decided = self.transfers.in_progress.get(&(from, to));
                 if decided.is_some_and(|transfer| transfer.offset.is_none()) {
-                    self.retry_or_end_transfer(from, to, End::Final);
+                    self.retry_or_end_transfer(from, to, TransferEnd::Final);
                 }
                 Ok(())
             }
-            Step::Chunk => self.transfer_chunk(from, to, token),
-            Step::Finish => self.finish_transfer(from, to, token),
-            Step::Done => {
+            TransferStep::Chunk => self.transfer_chunk(from, to, token),
+            TransferStep::Finish => self.finish_transfer(from, to, token),
+            TransferStep::Done => {
                 let file =
                     self.transfers.in_progress.get(&(from, to)).and_then(|it| it.file.as_ref());
-                let end = file.map_or(End::Final, |file| End::Delivered(file.meta.index));
+                let end =
+                    file.map_or(TransferEnd::Final, |file| TransferEnd::Delivered(file.meta.index));
                 self.retry_or_end_transfer(from, to, end);
                 Ok(())
             }
@@ -170,14 +174,17 @@ impl World {
         let dir = node.dir;
         let newest = node.store.as_ref().and_then(|store| store.snapshots().newest());
         let Some(file) = newest.filter(|file| file.meta.index >= index_min) else {
-            self.retry_or_end_transfer(from, to, End::Final);
+            self.retry_or_end_transfer(from, to, TransferEnd::Final);
             return Ok(());
         };
         let meta = file.meta.clone();
         if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
             (transfer.file, transfer.offset) = (Some(file), None);
         }
-        self.schedule_after(VERDICT_MS, EventKind::Bulk { from, to, token, step: Step::NoVerdict });
+        self.schedule_after(
+            VERDICT_MS,
+            EventKind::Bulk { from, to, token, step: TransferStep::NoVerdict },
+        );
         self.deliver_input(
             to,
             Input::SnapshotOffered { from: self.node_id_of(from), dir, term, meta },
@@ -207,8 +214,10 @@ impl World {
         }
         let token = transfer.token;
         match offer {
-            Offer::Held => return self.retry_or_end_transfer(from, to, End::Delivered(index)),
-            Offer::Stale(_) => return self.retry_or_end_transfer(from, to, End::Final),
+            Offer::Held => {
+                return self.retry_or_end_transfer(from, to, TransferEnd::Delivered(index));
+            }
+            Offer::Stale(_) => return self.retry_or_end_transfer(from, to, TransferEnd::Final),
             Offer::Wanted => {}
         }
         // The newest offer wins, and any earlier transfer to this node stops.
@@ -220,7 +229,7 @@ impl World {
             .map(|((other, _), _)| *other)
             .collect();
         for other in others {
-            self.retry_or_end_transfer(other, to, End::Final);
+            self.retry_or_end_transfer(other, to, TransferEnd::Final);
         }
         let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return };
         match store.snapshots().begin(&file) {
@@ -229,16 +238,17 @@ impl World {
                     transfer.offset = Some(offset);
                 }
                 let after = self.network.random_latency_ms(self.now) * 2;
-                let step = if offset < file.bytes { Step::Chunk } else { Step::Finish };
+                let step =
+                    if offset < file.bytes { TransferStep::Chunk } else { TransferStep::Finish };
                 self.schedule_after(after, EventKind::Bulk { from, to, token, step });
             }
-            Ok(_) => self.retry_or_end_transfer(from, to, End::Final),
+            Ok(_) => self.retry_or_end_transfer(from, to, TransferEnd::Final),
             Err(error) if error.is_out_of_space() => {
-                self.retry_or_end_transfer(from, to, End::Final)
+                self.retry_or_end_transfer(from, to, TransferEnd::Final)
             }
             Err(error) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {error}"));
-                self.retry_or_end_transfer(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, TransferEnd::Broken);
             }
         }
     }
@@ -252,7 +262,7 @@ impl World {
         let chunk_bytes = transfer.chunk_bytes;
         let strays = self.network.should_disrupt_chunk(self.now);
         if strays && self.network.rng.bool() {
-            self.retry_or_end_transfer(from, to, End::Broken);
+            self.retry_or_end_transfer(from, to, TransferEnd::Broken);
             return Ok(());
         }
         let store = |id| self.nodes.get(node_index(id)).and_then(|node| node.store.as_ref());
@@ -267,7 +277,7 @@ impl World {
             }
             Ok(None) => {
                 // A newer snapshot has replaced the one being sent.
-                self.retry_or_end_transfer(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, TransferEnd::Broken);
                 return Ok(());
             }
             Err(error) => return Err(format!("node {from}: its snapshot cannot be read: {error}")),
@@ -283,7 +293,8 @@ impl World {
                 if let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) {
                     transfer.offset = Some(next);
                 }
-                let step = if next < file.bytes { Step::Chunk } else { Step::Finish };
+                let step =
+                    if next < file.bytes { TransferStep::Chunk } else { TransferStep::Finish };
                 let (link, after) = (
                     Connection { from, to, is_bulk: true },
                     self.network.random_latency_ms(self.now),
@@ -293,16 +304,16 @@ impl World {
                 Ok(())
             }
             Err(SnapshotError::OutOfOrder { .. }) if wrong != offset => {
-                self.retry_or_end_transfer(from, to, End::Final);
+                self.retry_or_end_transfer(from, to, TransferEnd::Final);
                 Ok(())
             }
             Err(error) if error.is_out_of_space() => {
-                self.retry_or_end_transfer(from, to, End::Final);
+                self.retry_or_end_transfer(from, to, TransferEnd::Final);
                 Ok(())
             }
             Err(error @ SnapshotError::Io(_)) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {error}"));
-                self.retry_or_end_transfer(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, TransferEnd::Broken);
                 Ok(())
             }
             Err(error) => Err(format!(
@@ -321,7 +332,7 @@ impl World {
             Ok(received) => received,
             Err(why) if SNAPSHOT_IO_FAILED.is_in(&why) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {why}"));
-                self.retry_or_end_transfer(from, to, End::Broken);
+                self.retry_or_end_transfer(from, to, TransferEnd::Broken);
                 return Ok(());
             }
             Err(why) => {
@@ -334,8 +345,11 @@ impl World {
         }
         // The final message may be lost. The sender then offers a snapshot that the receiver
         // already has.
-        let step =
-            if self.network.should_disrupt_chunk(self.now) { Step::Connect } else { Step::Done };
+        let step = if self.network.should_disrupt_chunk(self.now) {
+            TransferStep::Connect
+        } else {
+            TransferStep::Done
+        };
         let after = self.network.random_latency_ms(self.now);
         self.schedule_after(after, EventKind::Bulk { from, to, token, step });
         let bytes = file.bytes;
@@ -346,22 +360,22 @@ impl World {
     }
 
     /// Retries a transfer, or reports its outcome to the sender.
-    fn retry_or_end_transfer(&mut self, from: NodeId, to: NodeId, end: End) {
+    fn retry_or_end_transfer(&mut self, from: NodeId, to: NodeId, end: TransferEnd) {
         let Some(transfer) = self.transfers.in_progress.get_mut(&(from, to)) else { return };
         let (token, life, addressee) = (transfer.token, transfer.lives.0, transfer.send.to);
         let outcome = match end {
-            End::Broken if transfer.attempt < ATTEMPTS_MAX => {
+            TransferEnd::Broken if transfer.attempt < ATTEMPTS_MAX => {
                 transfer.attempt += 1;
                 // Invalidate the pending events of the previous attempt.
                 self.transfers.tokens += 1;
                 let token = self.transfers.tokens;
                 (transfer.token, transfer.offset) = (token, None);
-                let step = Step::Connect;
+                let step = TransferStep::Connect;
                 self.schedule_after(ATTEMPT_PAUSE_MS, EventKind::Bulk { from, to, token, step });
                 return;
             }
-            End::Broken | End::Final => None,
-            End::Delivered(index) => Some(index),
+            TransferEnd::Broken | TransferEnd::Final => None,
+            TransferEnd::Delivered(index) => Some(index),
         };
         self.transfers.in_progress.remove(&(from, to));
         self.mix_into_trace(token);

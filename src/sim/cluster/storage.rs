@@ -52,7 +52,7 @@ pub(in crate::sim) struct Store {
     salt: u64,
     keeper: Keeper<SimDisk>,
     snapshots: Snapshots<SimDisk>,
-    spare: Spare,
+    spare: SpareSegment,
     /// The batch being written.
     pub(in crate::sim) batch: Option<Persist>,
     /// The image that is being written as a snapshot.
@@ -65,13 +65,13 @@ pub(in crate::sim) struct Store {
     last_record: (u64, u64),
 }
 
-struct Spare {
+struct SpareSegment {
     disk: SimDisk,
     bytes: u64,
     file: Option<SimFile>,
 }
 
-impl Segments<SimFile> for Spare {
+impl Segments<SimFile> for SpareSegment {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<SimFile>>) -> io::Result<SimFile> {
         match self.file.take() {
             Some(file) => Ok(file),
@@ -146,7 +146,7 @@ impl Store {
             salt: identity.salt,
             snapshots: snapshots.with_keeper(keeper.clone()),
             keeper,
-            spare: Spare { disk: disk.clone(), bytes: options.segment_bytes, file: spare },
+            spare: SpareSegment { disk: disk.clone(), bytes: options.segment_bytes, file: spare },
             batch: None,
             image: None,
             worked_at: 0,
@@ -310,7 +310,7 @@ impl Store {
 
 /// The state known to be durable on one disk, based on its completed batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::sim) struct Durable {
+pub(in crate::sim) struct DurableState {
     pub(in crate::sim) hard: HardState,
     /// The last index of the snapshot that the log follows.
     base: Index,
@@ -328,7 +328,7 @@ pub(in crate::sim) struct Durable {
     removed_disk: Option<Box<Self>>,
 }
 
-impl Durable {
+impl DurableState {
     /// Resets to the empty state of a healing node.
     pub(super) fn reset(&mut self) {
         let lost = std::mem::take(self);

@@ -237,7 +237,7 @@ impl World {
     fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
         if self
             .replica(from)
-            .is_some_and(|it| it.raft().should_overtake_entries(self.node_id_of(to), message))
+            .is_some_and(|it| it.raft().should_use_control_link(self.node_id_of(to), message))
         {
             return None;
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sim::history::job_model::{JobModel, Op};
 use crate::sim::history::linearizability::{Operation, Verdict};
-use crate::sim::history::releases::{Release, WithReleases};
+use crate::sim::history::releases::{Release, ReleaseAwareModel};
 use crate::types::JobId;
 
 /// One client's operation on one job. A request about several jobs has one record per job.
@@ -143,7 +143,7 @@ pub(super) fn check_with_releases(
         checked.jobs += 1;
         checked.operations += history.len() as u64;
         let releases = releases.iter().copied().filter(|it| it.job == job).collect();
-        let model = WithReleases { model: model.of(job), releases };
+        let model = ReleaseAwareModel { model: model.of(job), releases };
         match linearizability::check(&model, &history, steps_max) {
             Verdict::Legal { steps } => checked.steps += steps,
             Verdict::Undecided { steps } => {
@@ -178,7 +178,7 @@ fn operations(records: &[&Record]) -> Vec<Operation<Op>> {
     history
 }
 
-fn format_operation(operation: &Operation<Op>, model: &WithReleases) -> String {
+fn format_operation(operation: &Operation<Op>, model: &ReleaseAwareModel) -> String {
     let Operation { op, invoked, returned } = operation;
     let until = returned.map_or("?".into(), |returned| returned.to_string());
     let note = if model.release_of(op).is_some() { " (a release)" } else { "" };

@@ -19,12 +19,12 @@ pub(in crate::sim) struct Release {
 }
 
 /// The model of a job, some of whose reports may be releases.
-pub(super) struct WithReleases {
+pub(super) struct ReleaseAwareModel {
     pub(super) model: JobModel,
     pub(super) releases: Vec<Release>,
 }
 
-impl WithReleases {
+impl ReleaseAwareModel {
     /// Returns the release that an operation stands for, if any.
     pub(super) fn release_of(&self, op: &Op) -> Option<Release> {
         let Op::Report { fence, result, completed: false, .. } = *op else { return None };
@@ -47,7 +47,7 @@ impl WithReleases {
     }
 }
 
-impl Model for WithReleases {
+impl Model for ReleaseAwareModel {
     type Op = Op;
     type State = State;
 

@@ -5,8 +5,8 @@ use std::fmt;
 use fastrand::Rng;
 
 use crate::raft::quorum::majority;
-use crate::sim::cluster::network::Temporary;
-use crate::sim::faults::{FaultAction, Groups, Nodes, Victim};
+use crate::sim::cluster::network::Expiring;
+use crate::sim::faults::{FaultAction, Groups, NodeSet, Victim};
 use crate::sim::hosts::CONDITION_MS;
 use crate::sim::settings::{SCALED_SEGMENT_BYTES, SCALED_WINDOW_BYTES};
 use crate::sim::world::World;
@@ -19,7 +19,7 @@ const AMPLE_BYTES: u64 = 10_000 * SCALED_SEGMENT_BYTES;
 const KILL_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Condition {
+pub(super) enum HostFault {
     /// Each node can send this many bytes a second, and the jobs are large.
     SlowLinks {
         bytes_per_s: u64,
@@ -29,11 +29,11 @@ pub(super) enum Condition {
         sync_ms: u64,
     },
     HungDisks {
-        who: Nodes,
+        who: NodeSet,
     },
     /// Another program leaves this many bytes free.
     FullDisks {
-        who: Nodes,
+        who: NodeSet,
         free_bytes: u64,
     },
     /// The jobs soon fill every disk, which has room for this many segments.
@@ -42,20 +42,20 @@ pub(super) enum Condition {
     },
     /// The clocks of a majority jump, and are corrected after `for_ms`.
     ClockJump {
-        who: Nodes,
+        who: NodeSet,
         by_ms: i64,
         for_ms: u64,
     },
 }
 
-impl Condition {
+impl HostFault {
     pub(super) fn random(groups: Groups, nodes: u64, rng: &mut Rng) -> Option<Self> {
-        let who = Nodes::random_subset(rng, nodes);
+        let who = NodeSet::random_subset(rng, nodes);
         let most = [who, who.complement(nodes)].into_iter().find(|it| is_majority(*it, nodes));
         let far = rng.choice([5_000, 7_200_000, 31_536_000_000]).unwrap_or_default();
         // The world's clock starts only a day after 1970.
         let by_ms = if rng.bool() { far } else { -far.min(7_200_000) };
-        let (jumpers, for_ms) = (most.unwrap_or(Nodes::all(nodes)), rng.u64(1_000..CONDITION_MS));
+        let (jumpers, for_ms) = (most.unwrap_or(NodeSet::all(nodes)), rng.u64(1_000..CONDITION_MS));
         // A large job takes 0.3 to 1 s to reach all followers.
         let copies_bytes = (nodes - 1) * 2 * SCALED_WINDOW_BYTES as u64;
         let bytes_per_s = copies_bytes * 1000 / rng.u64(300..1000);
@@ -78,11 +78,11 @@ impl Condition {
         // The condition still holds at the last check.
         let until = world.now + CONDITION_MS + 1;
         if let Self::SlowLinks { bytes_per_s } = self {
-            world.network.bandwidth = Temporary::new(bytes_per_s, until);
+            world.network.bandwidth = Expiring::new(bytes_per_s, until);
         }
         for node in &mut world.nodes {
             match self {
-                Self::SlowSyncs { sync_ms } => node.throttled = Temporary::new(sync_ms, until),
+                Self::SlowSyncs { sync_ms } => node.throttled = Expiring::new(sync_ms, until),
                 Self::HungDisks { who } if who.contains(node.id) => node.hung_until = until,
                 Self::FullDisks { who, free_bytes } if who.contains(node.id) => {
                     node.disk.set_capacity(node.disk.used_bytes() + free_bytes);
@@ -176,11 +176,11 @@ impl Condition {
     }
 }
 
-fn is_majority(who: Nodes, nodes: u64) -> bool {
-    who.0.count_ones() as usize >= majority(Nodes::all(nodes).0.count_ones() as usize)
+fn is_majority(who: NodeSet, nodes: u64) -> bool {
+    who.0.count_ones() as usize >= majority(NodeSet::all(nodes).0.count_ones() as usize)
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for HostFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SlowLinks { bytes_per_s } => {

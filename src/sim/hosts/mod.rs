@@ -18,7 +18,7 @@ use crate::queue::machine::Machine;
 use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::input::Input;
 use crate::sim::faults::Groups;
-use crate::sim::hosts::condition::Condition;
+use crate::sim::hosts::condition::HostFault;
 use crate::sim::submitter::Submitter;
 use crate::sim::violation::Violation;
 use crate::sim::world::{BEGIN_MS, Plan, World, mix};
@@ -44,20 +44,20 @@ const STEP_MS: u64 = 100;
 const CLOCK_ERROR_MS_MAX: u64 = 2_000;
 
 /// A cluster with workers, one client, and one lasting condition.
-pub(super) struct Hosts {
+pub(super) struct HostFaultTrial {
     pub(super) world: World,
-    condition: Condition,
+    condition: HostFault,
     submitter: Submitter,
     rng: Rng,
 }
 
-impl Hosts {
+impl HostFaultTrial {
     /// Returns `None` if the plan allows no condition.
     pub(super) fn new(plan: &Plan) -> Option<Self> {
         let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
         let world =
             World::quiescent(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
-        let condition = Condition::random(plan.groups, world.plan.nodes, &mut rng)?;
+        let condition = HostFault::random(plan.groups, world.plan.nodes, &mut rng)?;
         Some(Self { world, condition, submitter: Submitter::default(), rng })
     }
 
@@ -85,7 +85,7 @@ impl Hosts {
             }
             Ok(())
         })?;
-        Condition::end(&mut self.world);
+        HostFault::end(&mut self.world);
         self.run_for(RECOVERY_MS, 0, |hosts, _| hosts.check_log_time_not_ahead())?;
         self.check_recovery()?;
         backlog::run(&mut self.world, &mut self.rng)
@@ -207,7 +207,7 @@ pub(super) fn run_every_condition() -> Result<(), Violation> {
     let mut seen = Vec::new();
     for seed in 0..100 {
         let plan = Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
-        let mut hosts = Hosts::new(&plan).ok_or("the plan has no condition")?;
+        let mut hosts = HostFaultTrial::new(&plan).ok_or("the plan has no condition")?;
         let kind = std::mem::discriminant(&hosts.condition);
         if !seen.contains(&kind) {
             seen.push(kind);

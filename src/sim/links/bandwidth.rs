@@ -1,6 +1,6 @@
 //! Trials on slow links, which the client keeps full.
 
-use crate::sim::cluster::network::Temporary;
+use crate::sim::cluster::network::Expiring;
 use crate::sim::links::{STEP_MS, Trial};
 use crate::sim::settings::SCALED_WINDOW_BYTES;
 use crate::sim::violation::Violation;
@@ -80,7 +80,7 @@ fn random_job_bytes(trial: &mut Trial) -> u64 {
 }
 
 fn limit_uplinks(trial: &mut Trial, bytes_per_s: u64) {
-    trial.world.network.bandwidth = Temporary::new(bytes_per_s, u64::MAX);
+    trial.world.network.bandwidth = Expiring::new(bytes_per_s, u64::MAX);
 }
 
 fn restart(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {

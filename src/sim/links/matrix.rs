@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::raft::quorum::majority;
 use crate::sim::cluster::uplinks::MTU_BYTES;
-use crate::sim::faults::Nodes;
+use crate::sim::faults::NodeSet;
 use crate::sim::links::{STEP_MS, Trial};
 use crate::sim::violation::Violation;
 use crate::types::NodeId;
@@ -37,14 +37,14 @@ enum Fault {
 
 /// The links that are not healthy.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Matrix(Vec<(NodeId, NodeId, Fault)>);
+pub(super) struct LinkFaults(Vec<(NodeId, NodeId, Fault)>);
 
 fn all_links(trial: &Trial) -> Vec<(NodeId, NodeId)> {
     let pairs = trial.ids().flat_map(|from| trial.ids().map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to).collect()
 }
 
-impl Matrix {
+impl LinkFaults {
     /// Draws faults, more often on the leader's links. In half of the draws, they spare a majority.
     pub(super) fn random(trial: &mut Trial) -> Result<Self, Violation> {
         let (leader, links) = (trial.leader()?, all_links(trial));
@@ -95,7 +95,7 @@ impl Matrix {
         for &(from, to, fault) in &self.0 {
             match fault {
                 Fault::Dead => {
-                    let (from, to) = (Nodes::only(from), Nodes::only(to));
+                    let (from, to) = (NodeSet::only(from), NodeSet::only(to));
                     world.network.partition(world.now, from, to, false, 0, FOREVER_MS);
                 }
                 Fault::Stalls => world.uplinks.stalling.push((from, to)),
@@ -157,7 +157,7 @@ fn check_progress_after_safe_stop(
     }
 }
 
-impl fmt::Display for Matrix {
+impl fmt::Display for LinkFaults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(from, to, fault)| write!(f, " {from}->{to} {fault:?}"))
     }
@@ -165,7 +165,7 @@ impl fmt::Display for Matrix {
 
 /// Returns the combination with this number. Its digits refer to the leader as the first node,
 /// so that the combinations differ whichever node was elected.
-fn nth_combination(mut number: u64, trial: &Trial) -> Result<Matrix, Violation> {
+fn nth_combination(mut number: u64, trial: &Trial) -> Result<LinkFaults, Violation> {
     let leader = trial.leader()?;
     let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
     let mut faults = Vec::new();
@@ -178,7 +178,7 @@ fn nth_combination(mut number: u64, trial: &Trial) -> Result<Matrix, Violation> 
         faults.extend(fault.map(|fault| (rotate(from), rotate(to), fault)));
         number /= 3;
     }
-    Ok(Matrix(faults))
+    Ok(LinkFaults(faults))
 }
 
 /// Runs all 729 combinations of three nodes.

@@ -9,8 +9,8 @@ pub(super) mod matrix;
 use fastrand::Rng;
 
 use crate::sim::actors::Actors;
-use crate::sim::faults::{FaultAction, Groups, Nodes, Victim};
-use crate::sim::links::matrix::Matrix;
+use crate::sim::faults::{FaultAction, Groups, NodeSet, Victim};
+use crate::sim::links::matrix::LinkFaults;
 use crate::sim::submitter::Submitter;
 use crate::sim::violation::Violation;
 use crate::sim::world::{Plan, Report, World, mix};
@@ -35,7 +35,7 @@ pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
         0 => bandwidth::run_very_slow_links(trial),
         1 => bandwidth::restart_on_shared_uplink(trial),
         2 => bandwidth::run_slow_follower(trial),
-        _ => Matrix::random(trial)?.run(trial, None).map(drop),
+        _ => LinkFaults::random(trial)?.run(trial, None).map(drop),
     });
     trial.map(|(report, ())| Some(report))
 }
@@ -131,7 +131,7 @@ impl Trial {
     }
 
     fn kill(&mut self, id: NodeId, down_ms: u64) {
-        let who = Victim::Of(Nodes::only(id));
+        let who = Victim::Of(NodeSet::only(id));
         self.world.inject_fault(FaultAction::Crash {
             who,
             power: false,

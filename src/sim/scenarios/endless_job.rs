@@ -26,7 +26,7 @@ const WAIT_MS_MAX: u64 = BLOCKER_AGE_MS_MIN + 4_000;
 /// How many short jobs are kept waiting.
 const BACKLOG: u64 = 5;
 
-fn needing_mib(mib: u64) -> Options {
+fn options_with_memory_mib(mib: u64) -> Options {
     with_needs(Options::default(), None, &[(MEMORY, mib << 20)])
 }
 
@@ -38,13 +38,13 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         return Ok(());
     }
     // The workers have 8 and 4 GiB. This job leaves the first one a quarter short of the large job.
-    let endless = scenario.submit_sleep("large", ENDLESS_MS, needing_mib(5120))?;
+    let endless = scenario.submit_sleep("large", ENDLESS_MS, options_with_memory_mib(5120))?;
     scenario.wait_until("the endless job to start", &|machine| {
         machine.status_of(endless) == Some(Status::Running)
     })?;
     // This job goes to the idle worker, which then lacks more than a quarter.
-    scenario.submit_sleep("large", FIRST_MS, needing_mib(1300))?;
-    let large = scenario.submit_sleep("large", SHORT_MS.start, needing_mib(4096))?;
+    scenario.submit_sleep("large", FIRST_MS, options_with_memory_mib(1300))?;
+    let large = scenario.submit_sleep("large", SHORT_MS.start, options_with_memory_mib(4096))?;
     let deadline = scenario.world.now + WAIT_MS_MAX;
     loop {
         let machine = scenario.world.leader_machine().ok_or("there is no leader; expected one")?;
@@ -53,7 +53,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         }
         if machine.counts().pending < BACKLOG {
             let ms = scenario.rng.u64(SHORT_MS);
-            scenario.submit_sleep("large", ms, needing_mib(1300))?;
+            scenario.submit_sleep("large", ms, options_with_memory_mib(1300))?;
         }
         scenario.poll(deadline, "a large job to start despite an endless job")?;
     }

@@ -28,7 +28,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let limits = LimitsChange { finished_count_max, ..LimitsChange::default() };
     scenario.call(Request::ChangeLimits(limits))?;
     let size = scenario.rng.u32(3..8);
-    let (array, merge) = submit_pair(scenario, size)?;
+    let (array, merge) = submit_array_and_dependent(scenario, size)?;
     let elements: Vec<JobId> = (0..size).map(|at| element_id(array, at.into())).collect();
     let jobs = elements.iter().map(|id| NewJob {
         id: *id,
@@ -61,7 +61,10 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
 }
 
 /// Submits an array without its elements, and a dependent or a callback. Returns their ids.
-fn submit_pair(scenario: &mut Scenario, size: u32) -> Result<(JobId, JobId), Violation> {
+fn submit_array_and_dependent(
+    scenario: &mut Scenario,
+    size: u32,
+) -> Result<(JobId, JobId), Violation> {
     let hold = Options { hold: true, ..Options::default() };
     let is_batch = scenario.rng.bool();
     let batch = is_batch.then(|| scenario.submit_sleep("b", MERGE_MS, hold.clone())).transpose()?;

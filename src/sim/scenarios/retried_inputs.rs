@@ -21,7 +21,7 @@ const INPUT_MS: u64 = 200;
 pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
     let reader = workflows::id(scenario.world.now, steps::NUMBERS.start);
-    let input = submit_pair(scenario, reader)?;
+    let input = submit_input_and_dependent(scenario, reader)?;
     scenario.wait_until("a job to save a step", &|machine| {
         machine.job(reader).is_some_and(|job| job.has_checkpoints())
     })?;
@@ -49,7 +49,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
 }
 
 /// Submits `reader` as a dependent or a callback, and returns its input, which is cancelled.
-fn submit_pair(scenario: &mut Scenario, reader: JobId) -> Result<JobId, Violation> {
+fn submit_input_and_dependent(scenario: &mut Scenario, reader: JobId) -> Result<JobId, Violation> {
     let submit_reader = |scenario: &mut Scenario, options| {
         let body = Script { runs_ms: READER_MS, kills_guard: false }.body();
         let options = Options::shared(options);

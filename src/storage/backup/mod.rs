@@ -163,7 +163,7 @@ pub fn load<F: DiskFile>(file: F, name: &str) -> Result<(Verified, Machine), Bac
     let file = Arc::new(file);
     let shelf: Arc<dyn Shelf> =
         Arc::new(payload_files::Snapshot::new(&file, name.into(), &Alarm::default()));
-    let (mut source, mut sink) = (Sequential { file: &*file, at: 0 }, io::sink());
+    let (mut source, mut sink) = (SequentialReader { file: &*file, at: 0 }, io::sink());
     let (mut reader, head) = Reader::open(&mut source, &mut sink)?;
     if head.level > Level::NEWEST {
         return Err(BackupError::Newer(head.level));
@@ -181,12 +181,12 @@ pub fn load<F: DiskFile>(file: F, name: &str) -> Result<(Verified, Machine), Bac
     Ok((reader.finish(head)?, machine))
 }
 
-struct Sequential<'a, F> {
+struct SequentialReader<'a, F> {
     file: &'a F,
     at: u64,
 }
 
-impl<F: DiskFile> Read for Sequential<'_, F> {
+impl<F: DiskFile> Read for SequentialReader<'_, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read_at(buffer, self.at)?;
         self.at += count as u64;

@@ -50,7 +50,7 @@ pub fn stage<D: Disk>(
     addr: &str,
 ) -> io::Result<SnapshotMeta> {
     discard(disk)?;
-    let staged = Staged(disk.clone());
+    let staged = StagingDisk(disk.clone());
     let identity = identity::make(&staged, node).map_err(io::Error::other)?;
     let mut configuration = Configuration {
         cluster: cluster_id(fastrand::u64(..), machine.applied_index()),
@@ -95,7 +95,7 @@ pub fn discard<D: Disk>(disk: &D) -> io::Result<()> {
 /// the new files are in effect, or [`is_interrupted`] returns true.
 pub fn commit<D: Disk>(disk: &D) -> io::Result<Option<String>> {
     let names = disk.list()?;
-    let new = Staged::<D>::name(identity::NAME);
+    let new = StagingDisk::<D>::name(identity::NAME);
     if !names.iter().any(|name| name == identity::NAME) {
         disk.rename(&new, INSTALL)?;
         return finish(disk).map(|()| None);
@@ -141,15 +141,15 @@ pub fn finish<D: Disk>(disk: &D) -> io::Result<()> {
 
 /// Presents the staged files as if they were a separate directory.
 #[derive(Clone)]
-struct Staged<D>(D);
+struct StagingDisk<D>(D);
 
-impl<D> Staged<D> {
+impl<D> StagingDisk<D> {
     fn name(plain: &str) -> String {
         format!("{STAGED}{plain}")
     }
 }
 
-impl<D: Disk> Disk for Staged<D> {
+impl<D: Disk> Disk for StagingDisk<D> {
     type File = D::File;
 
     fn create(&self, name: &str) -> io::Result<D::File> {

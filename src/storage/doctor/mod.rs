@@ -127,7 +127,7 @@ const AUXILIARY: [&str; 6] = [identity::LOCK, "raftq.sock", GUARD, "process", "w
 
 /// The names in a directory, by kind.
 #[derive(Default)]
-struct Names {
+struct DirListing {
     identity: bool,
     segments: BTreeSet<u64>,
     snapshots: Vec<String>,
@@ -136,7 +136,7 @@ struct Names {
     others: Vec<String>,
 }
 
-impl Names {
+impl DirListing {
     fn classify(names: Vec<String>) -> Self {
         let mut sorted = Self::default();
         for name in names {
@@ -174,7 +174,7 @@ impl Names {
 /// Inspects a directory without changing it. An unreadable file is a finding, not an error. Returns
 /// [`Foreign`] if the directory does not belong to a node.
 pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
-    let names = Names::classify(disk.list()?);
+    let names = DirListing::classify(disk.list()?);
     if let Some(foreign) = names.classify_if_no_raftq_files() {
         return Ok(Err(foreign));
     }

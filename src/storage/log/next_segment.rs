@@ -24,7 +24,7 @@ struct Request<F> {
     is_bulk: bool,
 }
 
-pub(in crate::storage) struct Background<F> {
+pub(in crate::storage) struct SegmentPreallocator<F> {
     requests: Sender<Request<F>>,
     prepared: Receiver<io::Result<F>>,
     /// The segment that was requested and not yet collected.
@@ -40,7 +40,7 @@ pub(in crate::storage) struct Background<F> {
     is_bulk: bool,
 }
 
-impl<F: DiskFile> Background<F> {
+impl<F: DiskFile> SegmentPreallocator<F> {
     /// Starts the thread, which holds `life` until it ends.
     pub(in crate::storage) fn start<D: Disk<File = F>>(
         disk: D,
@@ -97,7 +97,8 @@ impl<F: DiskFile> Background<F> {
         self.spare = None;
     }
 
-    /// Lets [`Background::prepare`] try again if the disk had no space for the next segment.
+    /// Lets [`SegmentPreallocator::prepare`] try again if the disk had no space for the next
+    /// segment.
     pub(in crate::storage) fn clear_failure(&mut self) {
         self.spare();
         self.spare.take_if(|made| made.as_ref().is_err_and(is_out_of_space));
@@ -128,7 +129,7 @@ impl<F: DiskFile> Background<F> {
     }
 }
 
-impl<F: DiskFile> Segments<F> for Background<F> {
+impl<F: DiskFile> Segments<F> for SegmentPreallocator<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
         self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);

@@ -6,7 +6,7 @@ use schemars::transform::Transform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use crate::format::schema::{OmitNull, Portable};
+use crate::format::schema::{OmitNull, StripRustDetails};
 
 /// Returns a type's schema, or a reference to it.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
@@ -27,7 +27,7 @@ pub(super) struct Schemas {
 
 impl Schemas {
     pub(super) fn new() -> Self {
-        let mut settings = SchemaSettings::draft2020_12().with_transform(Portable);
+        let mut settings = SchemaSettings::draft2020_12().with_transform(StripRustDetails);
         settings.definitions_path = "/components/schemas".into();
         Self {
             requests: settings.clone().for_deserialize().into_generator(),
@@ -70,7 +70,7 @@ impl<'a> Operation<'a> {
     /// Adds a parameter in the `path`, the `query` or a `header`.
     pub(super) fn parameter(&mut self, place: &str, parameter: &Parameter) {
         let mut schema = (parameter.schema)(&mut self.schemas.requests);
-        Portable.transform(&mut schema);
+        StripRustDetails.transform(&mut schema);
         self.parameters.push(json!({
             "name": parameter.name,
             "in": place,

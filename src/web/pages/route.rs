@@ -7,7 +7,7 @@ use std::sync::Arc;
 use hyper::Method;
 
 use crate::net::http::messages::Response;
-use crate::web::pages::layout::{self, Frame};
+use crate::web::pages::layout::{self, PageContext};
 use crate::web::pages::views::{
     batch, cluster, cron, cron_form, crons, failed, job, job_edit, jobs, log, new_job, overview,
     queue, queues, tasks, workers, workflow,
@@ -29,7 +29,7 @@ pub(in crate::web) async fn respond(call: Call, backlog: Arc<BacklogHistory>) ->
     if let ["ui", hash, name] = segments.as_slice() {
         return assets::respond(hash, name);
     }
-    let frame = Frame::new(&call);
+    let frame = PageContext::new(&call);
     let may_compress = compression::may_compress_response(&call.headers);
     let page = page(call, &segments, backlog).await;
     let page = page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal));

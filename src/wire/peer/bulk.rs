@@ -7,7 +7,7 @@ use crate::types::Term;
 use crate::wire::error::{WireError, check_count, check_header, checked_kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
-use crate::wire::positional::{Body, expect_array, read_bytes16, read_meta};
+use crate::wire::positional::{BodyWriter, expect_array, read_bytes16, read_meta};
 use crate::wire::refusal::{MESSAGE_BYTES_MAX, truncate};
 
 /// A message in the transfer of one snapshot to one follower.
@@ -80,31 +80,31 @@ impl BulkMessage {
         let mut out = BytesMut::new();
         match self {
             Self::Offer { term, meta, id, bytes } => {
-                let mut body = Body::array(&mut out, 4, FIELDS_BYTES);
+                let mut body = BodyWriter::array(&mut out, 4, FIELDS_BYTES);
                 body.uint(term.0);
                 body.meta(meta);
                 body.bytes(id);
                 body.uint(*bytes);
             }
             Self::Accept { id, offset } | Self::Window { id, offset } => {
-                let mut body = Body::array(&mut out, 2, FIELDS_BYTES);
+                let mut body = BodyWriter::array(&mut out, 2, FIELDS_BYTES);
                 body.bytes(id);
                 body.uint(*offset);
             }
             Self::Decline { term, held, reason } => {
-                let mut body = Body::array(&mut out, 3, FIELDS_BYTES);
+                let mut body = BodyWriter::array(&mut out, 3, FIELDS_BYTES);
                 body.uint(term.0);
                 body.bool(*held);
                 body.text(truncate(reason, MESSAGE_BYTES_MAX));
             }
             Self::Chunk { id, offset, data } => {
-                let mut body = Body::array(&mut out, 3, FIELDS_BYTES + data.len());
+                let mut body = BodyWriter::array(&mut out, 3, FIELDS_BYTES + data.len());
                 body.bytes(id);
                 body.uint(*offset);
                 body.bytes(data);
             }
             Self::Done { id } => {
-                let mut body = Body::array(&mut out, 1, FIELDS_BYTES);
+                let mut body = BodyWriter::array(&mut out, 1, FIELDS_BYTES);
                 body.bytes(id);
             }
         }

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn condition_round_trips_and_truncation_is_rejected() {
+    fn node_health_report_round_trips_and_truncation_is_rejected() {
         let disk = Some(DiskRoom { free_bytes: u64::MAX, ..DiskRoom::default() });
         let links = Some(Links {
             unheard: vec![NodeId(2), NodeId(3)],

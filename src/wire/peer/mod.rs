@@ -13,7 +13,9 @@ use crate::types::{Index, Millis, Term};
 use crate::wire::error::{WireError, check_flags, checked_kind_name};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HEADER_BYTES};
 use crate::wire::kind;
-use crate::wire::positional::{Body, expect_array, read_bytes16, read_index, read_meta, read_term};
+use crate::wire::positional::{
+    BodyWriter, expect_array, read_bytes16, read_index, read_meta, read_term,
+};
 
 /// Maximum entries accepted in one `AppendEntries`. The leader sends far fewer.
 pub const ENTRIES_MAX: usize = 1 << 16;
@@ -204,9 +206,9 @@ impl PeerMessage {
         more: usize,
         bytes: usize,
         numbers: &[u64],
-    ) -> Body<'a> {
+    ) -> BodyWriter<'a> {
         let fields = COMMON_FIELDS + numbers.len() + more;
-        let mut body = Body::array(out, fields, FIELDS_BYTES + bytes);
+        let mut body = BodyWriter::array(out, fields, FIELDS_BYTES + bytes);
         body.uints(&[self.wall_ms.0, self.applied_index.0]);
         // Only the newest digests are useful, so drop the older ones.
         let digests = self.digests.len().min(DIGESTS_MAX);
@@ -282,7 +284,7 @@ fn read_digests(reader: &mut Reader<'_>) -> Result<Vec<(Index, u128)>, PackError
     (0..count).map(digest).collect()
 }
 
-fn write_entries(body: &mut Body<'_>, prev_index: Index, entries: &[Entry]) {
+fn write_entries(body: &mut BodyWriter<'_>, prev_index: Index, entries: &[Entry]) {
     body.nested(entries.len());
     let mut expected = prev_index;
     for entry in entries {
@@ -362,7 +364,7 @@ fn entry_kind(number: u64) -> Result<EntryKind, PackError> {
 
 /// Writes `[true, match_index]` or `[false, prev_index, hint_index, hint_term]`. A healing node
 /// appends its nonce.
-fn write_outcome(body: &mut Body<'_>, outcome: &AppendOutcome, healing: Option<u64>) {
+fn write_outcome(body: &mut BodyWriter<'_>, outcome: &AppendOutcome, healing: Option<u64>) {
     let more = usize::from(healing.is_some());
     match outcome {
         AppendOutcome::Accepted { match_index } => {

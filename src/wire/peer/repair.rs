@@ -8,7 +8,7 @@ use crate::types::JobId;
 use crate::wire::error::{WireError, check_header, checked_kind_name};
 use crate::wire::frame::Frame;
 use crate::wire::kind;
-use crate::wire::positional::{Body, expect_array, read_bytes16};
+use crate::wire::positional::{BodyWriter, expect_array, read_bytes16};
 
 /// Capacity for a body, apart from payload data.
 const FIELDS_BYTES: usize = 32;
@@ -31,7 +31,7 @@ impl RepairMessage {
     #[must_use]
     pub fn to_frame(&self) -> Frame {
         let mut out = BytesMut::new();
-        let mut body = Body::array(&mut out, 1, FIELDS_BYTES);
+        let mut body = BodyWriter::array(&mut out, 1, FIELDS_BYTES);
         let kind = match self {
             Self::FetchPayload(job) => {
                 body.bytes(&job.0);

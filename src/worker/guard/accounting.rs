@@ -9,8 +9,8 @@ use rustix::process::{Pid, Signal};
 use crate::jobs::job::Verdict;
 use crate::jobs::resources::{Usage, format_bytes};
 use crate::phrases::{MEMORY_LIMIT_EXCEEDED, PROBABLY_OUT_OF_MEMORY};
-use crate::worker::guard::cgroup::{Cgroup, Parent};
-use crate::worker::guard::meter::{Meters, Reading};
+use crate::worker::guard::cgroup::{Cgroup, ParentCgroup};
+use crate::worker::guard::meter::{Reading, UsageSampler};
 use crate::worker::guard::process_tree;
 use crate::worker::guard::spawn::Reaped;
 use crate::worker::guard_protocol::{Settings, Start};
@@ -26,16 +26,16 @@ const FILES_DIVISOR: u64 = 10;
 /// What the commands of one guard share.
 #[derive(Debug)]
 pub(super) struct Accounting {
-    meters: Arc<Meters>,
+    meters: Arc<UsageSampler>,
     pub(super) output: Budget,
     /// The parent of the commands' cgroups. It is set by the first settings.
-    cgroups: OnceLock<Option<Parent>>,
+    cgroups: OnceLock<Option<ParentCgroup>>,
     /// The guard's own peak memory, when it was last read.
     own_peak_bytes: AtomicU64,
 }
 
 impl Accounting {
-    pub(super) fn new(meters: Arc<Meters>) -> Self {
+    pub(super) fn new(meters: Arc<UsageSampler>) -> Self {
         let own_peak_bytes = process_tree::own_peak_bytes().unwrap_or(u64::MAX).into();
         Self { meters, output: Budget::default(), cgroups: OnceLock::new(), own_peak_bytes }
     }
@@ -43,8 +43,9 @@ impl Accounting {
     pub(super) fn configure(&self, settings: Settings) {
         self.output.set_dir(settings.output);
         self.cgroups.get_or_init(|| {
-            let parent = settings.cgroups.map(|path| Parent::read(path.into(), settings.slots));
-            parent.inspect(Parent::remove_leftovers)
+            let parent =
+                settings.cgroups.map(|path| ParentCgroup::read(path.into(), settings.slots));
+            parent.inspect(ParentCgroup::remove_leftovers)
         });
     }
 
@@ -54,14 +55,14 @@ impl Accounting {
     }
 
     /// Prepares the accounting for a command that is about to start.
-    pub(super) fn open<'a>(&'a self, start: &'a Start) -> Account<'a> {
+    pub(super) fn open<'a>(&'a self, start: &'a Start) -> CommandUsage<'a> {
         let cgroup = self.cgroups.get().and_then(Option::as_ref).and_then(|parent| {
             parent
                 .create(start.fence, slots_of(&start.variables), start.memory_limit_bytes)
                 .inspect_err(|error| log::warn!("sampling a command that has no cgroup: {error}"))
                 .ok()
         });
-        Account {
+        CommandUsage {
             shared: self,
             start,
             cgroup,
@@ -86,7 +87,7 @@ impl Accounting {
 }
 
 /// The accounting of one command.
-pub(super) struct Account<'a> {
+pub(super) struct CommandUsage<'a> {
     pub(super) shared: &'a Accounting,
     start: &'a Start,
     pub(super) cgroup: Option<Cgroup>,
@@ -95,7 +96,7 @@ pub(super) struct Account<'a> {
     pub(super) usage: Usage,
 }
 
-impl Account<'_> {
+impl CommandUsage<'_> {
     pub(super) fn on_started(&self, pid: Pid) {
         let cgroup = self.cgroup.as_ref().and_then(Cgroup::path_if_memory_controlled);
         let limit_bytes = self.start.memory_limit_bytes.filter(|_| cgroup.is_none());

@@ -58,7 +58,7 @@ pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<Path
             .inspect_err(|error| log::warn!("cannot use the cgroup {}: {error}", root.display()))
             .ok()?
     });
-    let parent = path.clone().map(|path| Parent::read(path, slots));
+    let parent = path.clone().map(|path| ParentCgroup::read(path, slots));
     if limits_memory {
         let has_memory = parent.as_ref().is_some_and(|it| it.has_memory);
         let how = if has_memory { "by cgroups" } else { "by sampling, without a cgroup" };
@@ -132,7 +132,7 @@ fn lists_controller(cgroup: &Path, file: &str, controller: &str) -> bool {
 
 /// The cgroup that contains those of the commands.
 #[derive(Debug)]
-pub(super) struct Parent {
+pub(super) struct ParentCgroup {
     path: PathBuf,
     has_memory: bool,
     /// The limit of all commands together.
@@ -140,7 +140,7 @@ pub(super) struct Parent {
     slots: u32,
 }
 
-impl Parent {
+impl ParentCgroup {
     /// `slots` is the worker's number of slots.
     pub(super) fn read(path: PathBuf, slots: u32) -> Self {
         let is_enabled = |controller| lists_controller(&path, "cgroup.subtree_control", controller);
@@ -274,7 +274,7 @@ mod tests {
             taken in 1..=4096_u32,
         ) {
             let (path, shared_tasks_max) = (PathBuf::new(), Some(shared));
-            let parent = Parent { path, has_memory: false, shared_tasks_max, slots };
+            let parent = ParentCgroup { path, has_memory: false, shared_tasks_max, slots };
             let own = parent.tasks_max(taken).unwrap();
             let half_share = shared / u64::from(slots) / 2;
             prop_assert!(own >= shared / 2);

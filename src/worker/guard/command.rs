@@ -15,12 +15,12 @@ use crate::jobs::output_limit::output_limit;
 use crate::phrases::{KILLED_BY, TIMED_OUT};
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::accounting::Account;
+use crate::worker::guard::accounting::CommandUsage;
 use crate::worker::guard::cgroup::Cgroup;
 use crate::worker::guard::command_output::{EVENTS_MAX, ExitWatch, Output, OutputChannels};
 use crate::worker::guard::launch::{LaunchError, Launcher, truncate};
 use crate::worker::guard::leftover_processes::{KilledProcesses, terminate_leftovers};
-use crate::worker::guard::output_excerpt::{Excerpt, Excerpted};
+use crate::worker::guard::output_excerpt::{Excerpt, FinalOutput};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::wakeups::TICK;
@@ -41,7 +41,7 @@ pub(super) fn run(
     launcher: &Launcher,
     table: &Shared,
     channels: &OutputChannels,
-    mut account: Account<'_>,
+    mut account: CommandUsage<'_>,
 ) {
     let fence = start.fence;
     let mut unfit = None;
@@ -121,7 +121,7 @@ fn supervise(
     pipes: Pipes,
     table: &Shared,
     channels: &OutputChannels,
-    account: &mut Account<'_>,
+    account: &mut CommandUsage<'_>,
 ) -> Verdict {
     let fence = start.fence;
     let limit = output_limit(start.keep_output);
@@ -154,7 +154,7 @@ fn supervise(
     if account.usage.output_bytes.is_some_and(|bytes| bytes > 0) {
         channels.queue_measurement(Measurement::FileCreated);
     }
-    let Excerpted { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
+    let FinalOutput { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
     let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.truncated_to(limit);
     if was_asked_to_end(&verdict) && table.lock().kill_reason(fence).is_none() {
         channels.notifier.wait_for_signal_report();
@@ -163,7 +163,7 @@ fn supervise(
     if table.lock().kill_reason(fence) == Some(KillReason::Ordered) {
         return verdict;
     }
-    note_leftovers_in_verdict(&left, fence, verdict)
+    report_leftover_processes(&left, fence, verdict)
 }
 
 /// Returns the signal if one was sent to all of the node's processes, and killed a background
@@ -181,7 +181,7 @@ fn stop_signal_that_killed_orphan(
 }
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.
-fn note_leftovers_in_verdict(
+fn report_leftover_processes(
     left: &KilledProcesses,
     fence: Fence,
     mut verdict: Verdict,

@@ -23,11 +23,11 @@ use crate::phrases::{BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, CANNOT_SWITCH
 use crate::worker::emptied_files::{self, RESUMES};
 use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
-use crate::worker::guard::process_mark::Mark;
+use crate::worker::guard::process_mark::AncestryMarker;
 use crate::worker::guard::process_table::Shared;
 use crate::worker::guard::spawn::{
-    ARGUMENT_PAGES_MAX, OOM_FILE, Plan, Spawned, Step, inherited_descriptors, signals_to_reset,
-    spawn,
+    ARGUMENT_PAGES_MAX, OOM_FILE, SpawnPlan, SpawnStep, Spawned, inherited_descriptors,
+    signals_to_reset, spawn,
 };
 use crate::worker::guard::spawn_errors::{SearchContext, explain};
 use crate::worker::guard_protocol::Start;
@@ -135,35 +135,37 @@ impl Launcher {
         }
         let error = io::Error::from(errno);
         // A fault of one account must not pause the worker for everybody.
-        if let (Step::SwitchUser, Some(owner)) = (step, &owner) {
+        if let (SpawnStep::SwitchUser, Some(owner)) = (step, &owner) {
             let why = format!("{error}. In a user namespace, map the account and its groups");
             return Err(owner_error(program, &owner.to_string(), &why));
         }
-        let mut text = if step == Step::Chdir {
+        let mut text = if step == SpawnStep::Chdir {
             let folder = working_dir(&found).display().to_string();
             let folder = truncate(&folder, PROGRAM_BYTES_QUOTED);
             format!(
                 "{CANNOT_START}'{program}{BAD_DIRECTORY}{folder}: {error}. The directory must \
                  exist on every node that may run the job"
             )
-        } else if matches!(step, Step::OpenStdout | Step::OpenStderr) {
+        } else if matches!(step, SpawnStep::OpenStdout | SpawnStep::OpenStderr) {
             let [stdout, stderr] = output_paths(start).unwrap_or_default();
             let (name, path) =
-                if step == Step::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
+                if step == SpawnStep::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
             let path = working_dir(&found).join(path.unwrap_or_default()).display().to_string();
             format!(
                 "{CANNOT_START}'{program}{BAD_OUTPUT_FILE}{name} to {}: {error}. The command's \
                  user must be able to create the file on every node that may run the job",
                 truncate(&path, PROGRAM_BYTES_QUOTED)
             )
-        } else if step == Step::SwitchUser {
+        } else if step == SpawnStep::SwitchUser {
             format!("{CANNOT_SWITCH_USER}: {error}. Check the node's privileges")
         } else {
             cannot_start(&error)
         };
         // The attempt has no log, but it may have emptied a file.
-        pipes.read(|_, log| text.extend(emptied_files::notices_in(log).flat_map(|it| ["; ", it])));
-        let is_its_own = !matches!(step, Step::Setup | Step::SwitchUser);
+        pipes.read(|_, log| {
+            text.extend(emptied_files::leading_truncation_notices(log).flat_map(|it| ["; ", it]))
+        });
+        let is_its_own = !matches!(step, SpawnStep::Setup | SpawnStep::SwitchUser);
         Err(LaunchError::new(is_its_own && !is_transient(errno.raw_os_error()), text))
     }
 
@@ -198,13 +200,13 @@ impl Launcher {
             [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
         let (stdout_path, stderr_path) = (stdout_path?, stderr_path?);
         // Without a mark, a process is identified by its environment.
-        let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.to_rlimit()];
+        let mut limits = vec![AncestryMarker { guard: self.guard, fence: start.fence }.to_rlimit()];
         limits.extend(self.surroundings.open_files.map(open_files_limit));
         // The write ends are dropped on return, so that the pipes can reach EOF.
         let (pipes, stdout, stderr) = Pipes::open()?;
         let stdin =
             start.setup.stdin.as_deref().map_or_else(|| File::open("/dev/null"), memory_file)?;
-        let plan = Plan {
+        let plan = SpawnPlan {
             argv: &argv,
             env: &env,
             path: found.path().as_bytes(),

@@ -94,7 +94,7 @@ pub(super) fn terminate_leftovers(
     let (mut ended, mut asked) = (KilledProcesses::default(), BTreeSet::new());
     let mut stopwatch = Stopwatch::start(Moment::now());
     loop {
-        let left = table.leftover_roots(fence);
+        let left = table.end_and_record_leftovers(fence);
         let Some(first) = left.first().copied() else { return ended };
         let mut living = KilledProcesses::from_live(&left);
         let mut next_check_at = Moment::now().after(POLL_INTERVAL);
@@ -117,7 +117,7 @@ pub(super) fn terminate_leftovers(
             let elapsed = stopwatch.read(now);
             let awaits_step = || {
                 elapsed < kill_after
-                    && steps::has_running_step_process(&table.leftover_roots(fence))
+                    && steps::has_running_step_process(&table.end_and_record_leftovers(fence))
             };
             if urgency == TerminationStage::NotSignalled && LINGER <= elapsed && !awaits_step() {
                 table.lock().terminate(fence, now.after(LINGER_GRACE));
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guard_pause_does_not_count_towards_the_linger_time() {
+    fn guard_pause_does_not_shorten_the_wait_for_leftover_processes() {
         let mut now = Moment(0);
         let mut stopwatch = Stopwatch::start(now);
         let mut read_after = |interval| {

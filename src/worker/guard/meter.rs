@@ -41,7 +41,7 @@ pub(super) struct Reading {
 }
 
 #[derive(Clone, Debug)]
-struct Meter {
+struct UsageMeter {
     pid: Pid,
     /// The cgroup to sample instead of the processes.
     cgroup: Option<Arc<Path>>,
@@ -53,7 +53,7 @@ struct Meter {
 
 #[derive(Debug, Default)]
 struct State {
-    meters: BTreeMap<Fence, Meter>,
+    meters: BTreeMap<Fence, UsageMeter>,
     /// When the thread wakes next. `None` while it waits for a command.
     wake_at: Option<Moment>,
     /// The number of processes that the kernel had killed for lack of memory, one or two seconds
@@ -66,12 +66,12 @@ struct State {
 
 /// The meters of all commands. The lock is never held while processes are sampled.
 #[derive(Debug, Default)]
-pub(super) struct Meters {
+pub(super) struct UsageSampler {
     state: Mutex<State>,
     has_work: Condvar,
 }
 
-impl Meters {
+impl UsageSampler {
     /// Starts the thread that takes the samples.
     pub(super) fn start(table: Shared) -> io::Result<Arc<Self>> {
         let meters = Arc::new(Self::default());
@@ -95,7 +95,9 @@ impl Meters {
     ) {
         let (started_at, mut state) = (Moment::now(), self.lock());
         let (due_at, reading) = (started_at.after(INTERVAL_MIN), Reading::default());
-        state.meters.insert(fence, Meter { pid, cgroup, limit_bytes, started_at, due_at, reading });
+        state
+            .meters
+            .insert(fence, UsageMeter { pid, cgroup, limit_bytes, started_at, due_at, reading });
         if state.wake_at.is_none_or(|at| at > due_at) {
             state.wake_at = Some(due_at);
             self.has_work.notify_one();
@@ -142,7 +144,7 @@ impl Meters {
         }
     }
 
-    fn wait_for_due_meters(&self) -> Vec<(Fence, Meter)> {
+    fn wait_for_due_meters(&self) -> Vec<(Fence, UsageMeter)> {
         let mut state = self.lock();
         loop {
             let now = Moment::now();
@@ -165,7 +167,7 @@ impl Meters {
     }
 
     /// Takes one sample, and returns whether the command must be killed.
-    fn sample(&self, fence: Fence, meter: &Meter, roots: &[Pid]) -> bool {
+    fn sample(&self, fence: Fence, meter: &UsageMeter, roots: &[Pid]) -> bool {
         let began = Moment::now();
         let is_over =
             |sample: &Sample| meter.limit_bytes.is_some_and(|it| sample.memory_bytes > it);

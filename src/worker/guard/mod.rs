@@ -47,14 +47,14 @@ use crate::worker::guard::accounting::Accounting;
 use crate::worker::guard::command_output::{EVENTS_MAX, OutputChannels};
 use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
-use crate::worker::guard::meter::Meters;
+use crate::worker::guard::meter::UsageSampler;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{
     SIGNAL_RECENT, TICK, WakeupReceiver, WakeupSender, wakeup_channel,
 };
-use crate::worker::guard_protocol::{AnyOrder, Configure, Event, Frames, Look, Order, Start};
+use crate::worker::guard_protocol::{Configure, Event, Frames, GuardRequest, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
 
@@ -121,7 +121,7 @@ fn run_guard(mut surroundings: Surroundings) -> io::Result<()> {
     let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
     let table = Shared::default();
     let mut guard = Guard {
-        accounting: Arc::new(Accounting::new(Meters::start(table.clone())?)),
+        accounting: Arc::new(Accounting::new(UsageSampler::start(table.clone())?)),
         table,
         outputs: Outputs::default(),
         threads: ThreadPool::default(),
@@ -219,14 +219,14 @@ impl Guard {
             // rejects start orders that it reads after the lease has expired.
             self.handle_timers(Moment::now());
             self.frames.push(chunk.get(..count).unwrap_or_default());
-            while let Some(order) = self.frames.take_order()? {
+            while let Some(order) = self.frames.take_request()? {
                 let order = match order {
-                    AnyOrder::Order(order) => order,
-                    AnyOrder::Configure(Configure::Settings(settings)) => {
+                    GuardRequest::Order(order) => order,
+                    GuardRequest::Configure(Configure::Settings(settings)) => {
                         self.accounting.configure(settings);
                         continue;
                     }
-                    AnyOrder::Prolong(prolong) => {
+                    GuardRequest::Prolong(prolong) => {
                         self.table.lock().extend_lease(prolong.fence, Some(prolong.lease_ms));
                         continue;
                     }

@@ -41,7 +41,7 @@ pub(in crate::worker) struct Excerpt {
 
 /// The output for a verdict.
 #[derive(Debug)]
-pub(in crate::worker) struct Excerpted {
+pub(in crate::worker) struct FinalOutput {
     /// At most the excerpt's limit.
     pub(in crate::worker) output: Bytes,
     pub(in crate::worker) layout: Layout,
@@ -70,7 +70,7 @@ impl Excerpt {
 
     /// Divides the space between the streams. Stdout is the result of a completed command. It is
     /// therefore kept unchanged if it fits, however large stderr is.
-    pub(super) fn finish(self, completed: bool) -> Excerpted {
+    pub(super) fn finish(self, completed: bool) -> FinalOutput {
         let Self { limit, mut stdout, mut stderr, .. } = self;
         let is_cut = stdout.printed + stderr.printed > limit as u64;
         if is_cut {
@@ -96,7 +96,7 @@ impl Excerpt {
             }
             spans.push((span, output.len() - start));
         }
-        Excerpted { output: output.into(), layout: Layout::new(spans), is_cut }
+        FinalOutput { output: output.into(), layout: Layout::new(spans), is_cut }
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
     use crate::jobs::job::OUTPUT_BYTES_MAX;
     use Stream::{Stderr, Stdout};
 
-    fn excerpt_of(completed: bool, writes: &[(Stream, &[u8])]) -> Excerpted {
+    fn excerpt_of(completed: bool, writes: &[(Stream, &[u8])]) -> FinalOutput {
         let mut excerpt = Excerpt::new(OUTPUT_BYTES_MAX);
         for (stream, bytes) in writes {
             for chunk in bytes.chunks(4096) {
@@ -261,7 +261,7 @@ mod tests {
         kept
     }
 
-    fn text(kept: &Excerpted, stream: Stream) -> String {
+    fn text(kept: &FinalOutput, stream: Stream) -> String {
         String::from_utf8(kept.layout.only(stream, &kept.output).into()).unwrap()
     }
 

@@ -8,7 +8,9 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{WaitOptions, waitpid};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::worker::guard::spawn::{PidSlot, Plan, Spawned, Step, signals_to_reset, spawn};
+use crate::worker::guard::spawn::{
+    PidSlot, SpawnPlan, SpawnStep, Spawned, signals_to_reset, spawn,
+};
 use crate::worker::user::User;
 
 /// The guard gives a command its pipes, switches its groups and user, and signals it.
@@ -33,7 +35,7 @@ pub(crate) fn check_run_as(user: &User) -> Result<(), String> {
         ));
     }
     match probe_user_switch(user) {
-        Ok(Some((Step::SwitchUser, errno))) => Err(format!(
+        Ok(Some((SpawnStep::SwitchUser, errno))) => Err(format!(
             "cannot switch to this user: {errno}. In a user namespace, map the user and its \
              groups, and allow setgroups"
         )),
@@ -48,10 +50,10 @@ pub(crate) fn check_run_as(user: &User) -> Result<(), String> {
 
 /// Starts a child that switches users, finds that it has no program, and exits. Returns the step at
 /// which it stopped.
-fn probe_user_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
+fn probe_user_switch(user: &User) -> io::Result<Option<(SpawnStep, Errno)>> {
     // The child changes the owner of its output, so `/dev/null` must not be used.
     let (input, output) = io::pipe()?;
-    let plan = Plan {
+    let plan = SpawnPlan {
         argv: &[],
         env: &[],
         path: &[],

@@ -18,7 +18,7 @@ const LIMIT: &str = "Max file locks";
 
 /// The guard and command that a process descends from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::worker) struct Mark {
+pub(in crate::worker) struct AncestryMarker {
     /// The number of the guard, see [`rlimit_marker_for_guard`].
     pub(in crate::worker) guard: u64,
     pub(in crate::worker) fence: Fence,
@@ -30,7 +30,7 @@ pub(in crate::worker) fn rlimit_marker_for_guard(guard: &str) -> u64 {
     (u64::from_str_radix(guard, 16).unwrap_or(0) | 1 << 63) & !1
 }
 
-impl Mark {
+impl AncestryMarker {
     /// Returns the limit that marks a process and its future descendants.
     pub(super) fn to_rlimit(self) -> (Resource, Rlimit) {
         (Resource::Locks, Rlimit { current: Some(self.fence.0), maximum: Some(self.guard) })
@@ -42,11 +42,11 @@ impl Mark {
     }
 }
 
-fn parse(limits: &[u8]) -> Option<Mark> {
+fn parse(limits: &[u8]) -> Option<AncestryMarker> {
     let line = str::from_utf8(limits).ok()?.lines().find_map(|line| line.strip_prefix(LIMIT))?;
     let mut words = line.split_ascii_whitespace();
     let mut number = || words.next()?.parse().ok();
-    Some(Mark { fence: Fence(number()?), guard: number()? })
+    Some(AncestryMarker { fence: Fence(number()?), guard: number()? })
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
         let guard = rlimit_marker_for_guard("00000000000000ff");
         let text =
             format!("Max locked memory   7   8   bytes\nMax file locks   8193   {guard}   locks\n");
-        assert_eq!(parse(text.as_bytes()), Some(Mark { guard, fence: Fence(8193) }));
+        assert_eq!(parse(text.as_bytes()), Some(AncestryMarker { guard, fence: Fence(8193) }));
         assert_eq!(parse(b"Max file locks   unlimited   unlimited   locks\n"), None);
         assert_eq!(parse(b""), None);
     }

@@ -11,7 +11,7 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group, setpgid, waitid,
 };
 
-use crate::client::worker_protocol::Overtime;
+use crate::client::worker_protocol::LeaseDeadlines;
 use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
@@ -43,9 +43,9 @@ impl Shared {
     /// Returns the roots of a command's leftover process trees. The command's first process must
     /// have exited. By then, those roots are children of the guard. Only the thread that started
     /// the command may call this.
-    pub(super) fn leftover_roots(&self, fence: Fence) -> Vec<Pid> {
+    pub(super) fn end_and_record_leftovers(&self, fence: Fence) -> Vec<Pid> {
         let children = proc::adopted_and_thread_children();
-        self.lock().leftover_roots(fence, &children)
+        self.lock().end_and_record_leftovers(fence, &children)
     }
 
     /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::terminate`] has not reached.
@@ -220,8 +220,8 @@ pub(in crate::worker) enum OrphanFilter {
 }
 
 impl Command {
-    fn extended_lease_timing(&self) -> Option<Overtime> {
-        Overtime::new(self.lease_ms, self.kill_after_ms)
+    fn extended_lease_timing(&self) -> Option<LeaseDeadlines> {
+        LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
     }
 
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
@@ -506,7 +506,7 @@ impl ProcessTable {
         selected.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
 
-    fn leftover_roots(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
+    fn end_and_record_leftovers(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
         let Some(command) = self.commands.get_mut(&fence) else { return Vec::new() };
         if let Process::Running(pid) = command.process {
             command.process = Process::Ended(pid);

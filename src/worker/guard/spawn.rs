@@ -55,7 +55,7 @@ const EXIT_FAILED: c_int = 127;
 pub(super) const OOM_FILE: &CStr = c"/proc/self/oom_score_adj";
 
 /// Everything that the child needs, prepared in advance because the child cannot allocate.
-pub(super) struct Plan<'a> {
+pub(super) struct SpawnPlan<'a> {
     pub(super) argv: &'a [CString],
     /// The variables, each as `NAME=VALUE`.
     pub(super) env: &'a [CString],
@@ -87,7 +87,7 @@ pub(super) struct Plan<'a> {
 /// The step at which a child failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Step {
+pub(super) enum SpawnStep {
     /// Setting up the process group, the descriptors or the parent-death signal.
     Setup,
     SwitchUser,
@@ -101,7 +101,7 @@ pub(super) enum Step {
 pub(super) struct Spawned {
     pub(super) pid: Pid,
     /// Why the child exited without executing the program.
-    pub(super) failure: Option<(Step, Errno)>,
+    pub(super) failure: Option<(SpawnStep, Errno)>,
 }
 
 /// The end of a child, with its usage and that of the descendants that it has reaped.
@@ -158,17 +158,23 @@ struct Report {
 }
 
 impl Report {
-    fn set(&self, step: Step, errno: Errno) {
+    fn set(&self, step: SpawnStep, errno: Errno) {
         self.step.store(step as u8, Ordering::Relaxed);
         self.errno.store(errno.raw_os_error(), Ordering::Release);
     }
 
-    fn get(&self) -> Option<(Step, Errno)> {
+    fn get(&self) -> Option<(SpawnStep, Errno)> {
         let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
         let number = self.step.load(Ordering::Relaxed);
-        let steps = [Step::SwitchUser, Step::Chdir, Step::OpenStdout, Step::OpenStderr, Step::Exec];
+        let steps = [
+            SpawnStep::SwitchUser,
+            SpawnStep::Chdir,
+            SpawnStep::OpenStdout,
+            SpawnStep::OpenStderr,
+            SpawnStep::Exec,
+        ];
         let step = steps.into_iter().find(|step| *step as u8 == number);
-        Some((step.unwrap_or(Step::Setup), Errno::from_raw_os_error(errno)))
+        Some((step.unwrap_or(SpawnStep::Setup), Errno::from_raw_os_error(errno)))
     }
 }
 
@@ -258,7 +264,7 @@ fn set_default_action(signal: c_int) {
 /// The process gets `SIGKILL` when the calling thread exits.
 ///
 /// An error means that no process was created.
-pub(super) fn spawn(plan: &Plan<'_>, slot: &PidSlot) -> io::Result<Spawned> {
+pub(super) fn spawn(plan: &SpawnPlan<'_>, slot: &PidSlot) -> io::Result<Spawned> {
     assert!(plan.stdio.iter().all(|fd| fd.as_raw_fd() > 2), "`dup2` would overwrite a source");
     let pointers = |words: &[CString]| -> Vec<_> {
         words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect()
@@ -291,7 +297,7 @@ struct Stack([u8; STACK_BYTES]);
 
 /// The child's view of the suspended thread's data.
 struct Child<'a> {
-    plan: &'a Plan<'a>,
+    plan: &'a SpawnPlan<'a>,
     /// Pointers to the strings of `plan.argv` and `plan.env`, each followed by a null pointer.
     argv: &'a [*const c_char],
     env: &'a [*const c_char],
@@ -311,31 +317,31 @@ extern "C" fn child_main(argument: *mut c_void) -> c_int {
 }
 
 impl Child<'_> {
-    fn run(&self) -> Result<Infallible, (Step, Errno)> {
-        self.set_up().map_err(|errno| (Step::Setup, errno))?;
+    fn run(&self) -> Result<Infallible, (SpawnStep, Errno)> {
+        self.set_up().map_err(|errno| (SpawnStep::Setup, errno))?;
         // Switch users after the setup, which needs the node's privileges.
         if let Some(user) = self.plan.user {
-            switch_user(user).map_err(|errno| (Step::SwitchUser, errno))?;
+            switch_user(user).map_err(|errno| (SpawnStep::SwitchUser, errno))?;
             // Switching users clears the parent-death signal.
-            self.die_with_guard().map_err(|errno| (Step::Setup, errno))?;
+            self.die_with_guard().map_err(|errno| (SpawnStep::Setup, errno))?;
         }
         // The remaining steps can hang on a file system, so let signals through.
         set_signal_mask(&self.mask);
         // Change directory after switching users, so that the new user's permissions apply.
         if !self.plan.dir.is_empty() {
-            chdir(self.plan.dir).map_err(|errno| (Step::Chdir, errno))?;
+            chdir(self.plan.dir).map_err(|errno| (SpawnStep::Chdir, errno))?;
         }
         let [stdout, stderr] = self.plan.output_paths;
         let [stdout_notice, stderr_notice] = self.plan.emptied_notices;
         if let Some(path) = stdout {
             let file = open_output(path, stdout_notice);
-            file.and_then(dup2_stdout).map_err(|errno| (Step::OpenStdout, errno))?;
+            file.and_then(dup2_stdout).map_err(|errno| (SpawnStep::OpenStdout, errno))?;
         }
         if let Some(path) = stderr {
             let file = open_output(path, stderr_notice);
-            file.and_then(dup2_stderr).map_err(|errno| (Step::OpenStderr, errno))?;
+            file.and_then(dup2_stderr).map_err(|errno| (SpawnStep::OpenStderr, errno))?;
         }
-        Err((Step::Exec, self.search_and_exec()))
+        Err((SpawnStep::Exec, self.search_and_exec()))
     }
 
     fn set_up(&self) -> Result<(), Errno> {
@@ -486,9 +492,9 @@ mod tests {
 
     use super::*;
 
-    fn spawn_failure_for(program: &str, path: &str, dir: &CStr) -> Option<(Step, Errno)> {
+    fn spawn_failure_for(program: &str, path: &str, dir: &CStr) -> Option<(SpawnStep, Errno)> {
         let (null, slot) = (File::open("/dev/null").unwrap(), PidSlot::default());
-        let plan = Plan {
+        let plan = SpawnPlan {
             argv: &[CString::new(program).unwrap()],
             env: &[],
             path: path.as_bytes(),
@@ -523,12 +529,12 @@ mod tests {
             ("/etc/passwd/x", "/bin", Some(Errno::NOTDIR)),
             ("/etc", "/bin", Some(Errno::ACCESS)),
         ] {
-            let expected = errno.map(|errno| (Step::Exec, errno));
+            let expected = errno.map(|errno| (SpawnStep::Exec, errno));
             assert_eq!(spawn_failure_for(program, path, c"/bin"), expected, "{program} in {path}");
         }
         assert_eq!(
             spawn_failure_for("sh", "/bin", c"/no/such/dir"),
-            Some((Step::Chdir, Errno::NOENT))
+            Some((SpawnStep::Chdir, Errno::NOENT))
         );
     }
 }

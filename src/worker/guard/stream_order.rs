@@ -20,14 +20,14 @@ const TURNS_MAX: usize = 16 << 10;
 
 const READ_BYTES: usize = 4 << 10;
 
-static JOURNAL: Mutex<Journal> =
-    Mutex::new(Journal { inotify: None, watches: BTreeMap::new(), turns: BTreeMap::new() });
+static JOURNAL: Mutex<InotifyState> =
+    Mutex::new(InotifyState { inotify: None, watches: BTreeMap::new(), turns: BTreeMap::new() });
 
 /// One command's watches on stdout and stderr. Creating the watches can fail.
 pub(in crate::worker) struct StreamOrder(Option<(i32, i32)>);
 
 /// The shared inotify state. A command is identified by its stdout watch.
-struct Journal {
+struct InotifyState {
     inotify: Option<OwnedFd>,
     /// The command of each watch.
     watches: BTreeMap<i32, i32>,
@@ -73,7 +73,7 @@ impl Drop for StreamOrder {
     }
 }
 
-impl Journal {
+impl InotifyState {
     fn add(&mut self, pipe: BorrowedFd<'_>) -> Option<i32> {
         if self.inotify.is_none() {
             self.inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
@@ -109,6 +109,6 @@ impl Journal {
     }
 }
 
-fn journal() -> MutexGuard<'static, Journal> {
+fn journal() -> MutexGuard<'static, InotifyState> {
     JOURNAL.lock().unwrap_or_else(PoisonError::into_inner)
 }

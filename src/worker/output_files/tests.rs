@@ -173,7 +173,7 @@ fn unrelated_file_names_are_not_segments() {
 }
 
 #[test]
-fn deletion_spares_a_hard_link() {
+fn deleting_an_output_file_leaves_its_hard_links_intact() {
     let rig = Rig::new();
     rig.writer(1).push(Stream::Stdout, &content(0, 20_000));
     let (dir, segment) = (rig.dir(), rig.dir().list()[0]);

@@ -14,9 +14,9 @@ use sha2::{Digest, Sha256};
 
 use crate::jobs::lease::ProcessSecret;
 use crate::worker::orphans::{NOTE, kill_previous_guard_orphans, remove_copied_guard_name_file};
-use crate::worker::process_secret::file::{NAME, Origin, read, remove, write};
+use crate::worker::process_secret::file::{NAME, ProcessLocation, read, remove, write};
 
-impl Origin {
+impl ProcessLocation {
     fn current(is_never_cloned: bool) -> io::Result<Self> {
         let boot_id = fs::read("/proc/sys/kernel/random/boot_id")?;
         Ok(Self {
@@ -47,7 +47,7 @@ pub(in crate::worker) fn obtain_secret(
 ) -> Option<ProcessSecret> {
     let Some(notes) = notes else { return ProcessSecret::random() };
     remove_copied_guard_name_file(notes);
-    let origin = Origin::current(is_never_cloned);
+    let origin = ProcessLocation::current(is_never_cloned);
     let inherited = origin.as_ref().ok().and_then(|origin| inherit_secret(notes, origin));
     remove(notes);
     let secret = inherited.or_else(ProcessSecret::random)?;
@@ -61,7 +61,7 @@ pub(in crate::worker) fn obtain_secret(
 }
 
 /// Returns the previous process's secret, if none of its commands can be running.
-fn inherit_secret(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
+fn inherit_secret(notes: &Path, now: &ProcessLocation) -> Option<ProcessSecret> {
     let (secret, then) = read(notes)?;
     if then.boot_id == now.boot_id {
         return kill_previous_guard_orphans(notes).then_some(secret);
@@ -112,8 +112,10 @@ mod tests {
     fn secret_survives_a_reboot_only_on_the_same_never_cloned_host() {
         let dir = std::env::temp_dir().join(format!("raftq-reboot-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        let origin =
-            |boot, host: &str| Origin { boot_id: vec![boot; BOOT_ID_BYTES], host: host.into() };
+        let origin = |boot, host: &str| ProcessLocation {
+            boot_id: vec![boot; BOOT_ID_BYTES],
+            host: host.into(),
+        };
         let secret = ProcessSecret([7; 16]);
         for (then, now) in ["", "a", "b"].into_iter().flat_map(|it| [(it, ""), (it, "a")]) {
             remove(&dir);

@@ -32,7 +32,7 @@ impl Supervisor {
         let before = std::mem::replace(&mut self.lease, self.protocol.lease_deadline());
         match (before, self.lease) {
             (Some(end), None) if !self.attempts.is_empty() => {
-                self.send_order(Order::KillAll);
+                self.send_to_guard(Order::KillAll);
                 self.send_lease();
                 self.lapse_deadline = Some(end.max(now).after(LAPSE_TIMEOUT));
             }
@@ -57,7 +57,7 @@ impl Supervisor {
             false => self.lease.unwrap_or(NO_LEASE),
         };
         if !self.guard.is_stalled() {
-            self.send_order(Order::Lease { until });
+            self.send_to_guard(Order::Lease { until });
         }
     }
 
@@ -126,7 +126,7 @@ impl Supervisor {
         }
         // The guard may not have started a command yet.
         for (fence, _) in &commands {
-            self.send_order(Order::Kill { fence: *fence, grace: Duration::ZERO });
+            self.send_to_guard(Order::Kill { fence: *fence, grace: Duration::ZERO });
         }
         if !commands.is_empty() {
             log::error!("killing {} commands that the guard did not stop in time", commands.len());

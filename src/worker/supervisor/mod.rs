@@ -22,7 +22,7 @@ use crate::client::error::Error;
 use crate::client::worker_protocol;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
-    CallTag, Interruption, JobSource, Overtime, Profile, StopReport, WorkerProtocol,
+    CallTag, Interruption, JobSource, LeaseDeadlines, ProtocolConfig, StopReport, WorkerProtocol,
 };
 use crate::jobs::job::{Verdict, attempt};
 use crate::jobs::resources::Usage;
@@ -109,8 +109,8 @@ impl SupervisedAttempt {
     }
 
     /// Returns `None` unless the attempt is leased.
-    fn overtime(&self) -> Option<Overtime> {
-        Overtime::new(self.lease_ms, self.kill_after_ms)
+    fn overtime(&self) -> Option<LeaseDeadlines> {
+        LeaseDeadlines::new(self.lease_ms, self.kill_after_ms)
     }
 }
 
@@ -176,7 +176,7 @@ impl Supervisor {
     /// Creates a worker whose first guard is running. `left` contains the reports that the previous
     /// process saved.
     pub(crate) fn new(
-        profile: Profile,
+        profile: ProtocolConfig,
         exec: Option<Vec<String>>,
         first: Incarnation,
         left: Option<SavedReports>,
@@ -401,7 +401,7 @@ impl Supervisor {
             let attempt = self.attempts.get_mut(&fence).expect("a pending attempt has a slot");
             if let Stage::Pending(start) = std::mem::replace(&mut attempt.stage, Stage::Running) {
                 let lease_ms = attempt.lease_ms;
-                self.send_order(Order::Start(Start { lease_ms, ..*start }));
+                self.send_to_guard(Order::Start(Start { lease_ms, ..*start }));
             }
         }
     }
@@ -429,7 +429,7 @@ impl Supervisor {
             kill_at.filter(|_| is_leased).map(|at| at.max(now).after(LAPSE_TIMEOUT));
         // Without a lease, `KillAll` covers every other command.
         if is_leased || self.protocol.lease_deadline().is_some() {
-            self.send_order(Order::Kill { fence, grace });
+            self.send_to_guard(Order::Kill { fence, grace });
         }
     }
 
@@ -458,7 +458,7 @@ impl Supervisor {
 
     /// Sends an order to the guard. If there is no guard, its commands are gone and no order is
     /// needed.
-    fn send_order(&mut self, order: Order) {
+    fn send_to_guard(&mut self, order: Order) {
         if self.guard.is_up() {
             self.actions.push(Action::Order(order));
         }

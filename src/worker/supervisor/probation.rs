@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn probation_lasts_longer_than_earlier_attempts() {
+    fn crash_suspect_is_isolated_for_longer_than_its_earlier_attempts_ran() {
         let now = Moment(100_000);
         let of = |count, longest_ms, last_begun| {
             Probation::for_job(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)

@@ -106,7 +106,7 @@ impl Supervisor {
                     );
                 }
                 self.actions.push(Action::SaveReports(parting));
-                self.send_order(Order::Stop);
+                self.send_to_guard(Order::Stop);
             }
             Some(end) if end <= now && self.guard.is_up() => self.kill_guard(),
             Some(_) | None => return,

@@ -28,7 +28,7 @@ fn registered_worker(
     leases: &[Option<u64>],
     reply: Result<Reply, Error>,
 ) -> Supervisor {
-    let profile = Profile {
+    let profile = ProtocolConfig {
         resources: Resources::default(),
         selection: Selection::default(),
         worker: WorkerId::new("w").unwrap(),
@@ -283,7 +283,7 @@ fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
 }
 
 #[test]
-fn worker_narrows_crash_suspects_only_without_cluster_lease_support() {
+fn worker_attributes_crashes_itself_only_if_the_cluster_lacks_leases() {
     crate::seeded_bugs::plant_for_test();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
         let reply = if supports_leases { adoption_reply() } else { Ok(Reply::Registered) };

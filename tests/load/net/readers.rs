@@ -97,7 +97,7 @@ fn non_reading_clients_are_disconnected_in_bounded_memory() {
 const IDLE: u32 = 300;
 
 #[test]
-fn idle_clients_are_cheap() {
+fn idle_clients_use_little_memory() {
     exclusive::process(exclusive::part, || {
         let node = Plan::default().start();
         Client::connect(node.addr).ping();

@@ -72,7 +72,7 @@ macro_rules! targets {
         )*
 
         #[test]
-        fn every_target_is_replayed() {
+        fn every_fuzz_target_has_a_replay_test() {
             let replayed = [$(stringify!($target)),*];
             assert_eq!(entry::TARGETS.map(|(name, _)| name), replayed);
         }
@@ -97,10 +97,10 @@ fn committed_seeds_are_up_to_date() {
     }
 }
 
-/// Writes the seeds: `cargo test --test logic -- --ignored writes_the_seeds`.
+/// Writes the seeds: `cargo test --test logic -- --ignored regenerate_fuzz_seed_files`.
 #[test]
 #[ignore = "changes the files of the corpus"]
-fn writes_the_seeds() {
+fn regenerate_fuzz_seed_files() {
     for (target, seeds) in seeds::all() {
         fs::create_dir_all(corpus(target)).unwrap();
         for (name, bytes) in seeds {

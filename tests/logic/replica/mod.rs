@@ -354,7 +354,7 @@ fn first_leader_records_the_cluster_id_and_directories_before_any_job() {
 
 /// Requests within a turn are handled in arrival order.
 #[test]
-fn cancel_in_the_same_turn_as_the_submit_succeeds() {
+fn cancel_processed_together_with_its_submit_succeeds() {
     let mut world = World::leader(1);
     let submits = Input::Submits { jobs: vec![(job(9), 1)], arrived: Ticks(world.now) };
     let cancel = world.ask(2, Request::CancelJobs { ids: vec![job(9).id] });
@@ -505,7 +505,7 @@ fn submits_rejected_at_the_memory_limit_share_one_log_entry() {
 }
 
 #[test]
-fn report_in_the_same_turn_as_deregistration_is_applied() {
+fn report_processed_together_with_deregistration_is_applied() {
     let mut world = World::leader(1);
     world.register(1);
     world.turn(vec![world.ask(1, Request::SubmitJob(job(3)))]);

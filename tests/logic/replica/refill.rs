@@ -144,7 +144,7 @@ fn immediate_retry_keeps_its_position() {
 }
 
 #[test]
-fn queue_at_its_limit_is_refilled_only_by_its_own_reports() {
+fn queue_at_its_limit_starts_a_job_only_when_one_of_its_own_is_reported() {
     let queue = QueueName::new("limited").unwrap();
     let limit = Request::ChangeQueue { queue, change: QueueChange::Limit(Some(1)) };
     let jobs = vec![in_queue(1, "limited"), in_queue(2, "limited"), job(3), job(4), job(5)];
@@ -195,7 +195,7 @@ fn refill_does_not_overtake_a_queue_that_is_being_resumed() {
 }
 
 #[test]
-fn quiet_worker_is_not_refilled() {
+fn quiet_worker_gets_no_new_job_after_a_report() {
     let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2)]);
     let quiet = Request::ChangeWorker { worker: worker_id(), intake: Intake::Quiet };
     world.turn(vec![world.ask(9, quiet)]);

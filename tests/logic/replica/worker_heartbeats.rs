@@ -72,7 +72,7 @@ fn empty_heartbeat_is_answered_immediately_if_a_job_is_assigned() {
 }
 
 #[test]
-fn at_most_256_heartbeats_wait() {
+fn at_most_256_worker_heartbeats_wait_for_confirmation() {
     let mut world = World::idle_for(85);
     world.turn((0..256).map(|_| world.heartbeat(7)).collect());
     assert_eq!(world.responses(7).len(), 0);

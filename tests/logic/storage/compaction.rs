@@ -126,7 +126,7 @@ fn members_snapshot_a_large_queue_at_different_indexes() {
 }
 
 #[test]
-fn snapshot_larger_than_the_log_is_not_taken_at_1000_entries() {
+fn entry_threshold_skips_a_snapshot_larger_than_the_log() {
     let log = log_of(submits(1001, 30, 256));
     for node in 1..=3 {
         let (files, newest) = replay(node, DEFAULT_BYTES, &log);

@@ -317,7 +317,7 @@ fn node_does_not_start_as_healthy_after_a_torn_rename_during_healing() {
 }
 
 #[test]
-fn healing_mark_is_cleared_atomically_with_its_batch() {
+fn healing_flag_is_cleared_atomically_with_a_log_write() {
     let mut calls = 0;
     loop {
         let disk = populated_disk();

@@ -197,7 +197,7 @@ fn start_syncs_the_snapshot_directory() {
 }
 
 #[test]
-fn repeated_offer_does_not_disturb_verification() {
+fn repeated_snapshot_offer_does_not_interrupt_verification() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 3000);
     for _round in 0..5 {

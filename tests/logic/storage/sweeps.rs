@@ -525,7 +525,7 @@ fn corrupt_snapshot_is_never_loaded() {
 
 /// Checks that the sweep locates the log's records correctly.
 #[test]
-fn sweep_fixture_is_valid() {
+fn uncorrupted_fixture_directory_is_valid() {
     let world = World::new(true, PreviousContent::Records);
     assert!(!check(&world, &world.disk.copy(), Allowed::entries(world.entries), "unchanged"));
     assert_eq!(world.spots.last().map(|spot| spot.to - spot.from), Some(HEADER_BYTES));

@@ -65,7 +65,7 @@ fn cluster_recovers_after_the_ca_expired_and_its_key_was_lost() {
 }
 
 #[test]
-fn survivors_replace_the_ca_and_its_lost_host() {
+fn remaining_nodes_replace_the_ca_after_its_host_is_lost() {
     let mut hosts = Hosts::on_loopback();
     hosts.bootstrap();
     hosts.kill(1);

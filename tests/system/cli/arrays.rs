@@ -89,7 +89,7 @@ fn array_larger_than_the_retention_limit_is_counted_and_retried() {
 }
 
 #[test]
-fn retry_is_rejected_if_it_cannot_run_an_element() {
+fn array_retry_is_rejected_for_a_taken_key_or_purged_element() {
     let cluster = Cluster::start("array refused", 1, &[]);
     let id = submit(&cluster, &["--array", "1", "--unique", "key"], "false");
     assert_fails(&cluster.raftq(&["wait", &id]), 8, "1 failed");

@@ -270,7 +270,7 @@ fn retry_after_says_that_an_at_most_once_job_will_fail() {
 }
 
 #[test]
-fn may_stop_names_the_jobs_that_it_would_interrupt() {
+fn may_stop_command_lists_the_jobs_that_a_node_stop_would_interrupt() {
     let cluster = Cluster::start("may stop jobs", 3, &[]);
     let command = ok(&cluster, "submit --lease 1h --at-most-once -- sleep 600");
     let worker = wait_for_status(&cluster, &command, "running")["worker"].clone();

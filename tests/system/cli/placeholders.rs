@@ -4,7 +4,7 @@ use crate::cli::fake_node::{stderr, stdout};
 use crate::support::harness::Cluster;
 
 #[test]
-fn placeholders_need_csv() {
+fn placeholders_are_rejected_without_csv_input() {
     let cluster = Cluster::start("placeholders", 1, &["--slots", "0"]);
     for (form, line) in [("--batch", r#"{"command":["true"]}"#), ("--lines", "true")] {
         for (flag, value, exit, is_reported) in [

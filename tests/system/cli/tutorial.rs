@@ -132,7 +132,7 @@ fn tutorial_matches_actual_output() {
 }
 
 #[test]
-fn mismatches_are_detected() {
+fn tutorial_checker_detects_mismatched_output() {
     let said = |lines: &[&str]| lines.iter().map(ToString::to_string).collect::<Vec<_>>();
     assert!(lines_match(&said(&["a ... b", "...", "z"]), &["a 7 b", "x", "y", "z"]));
     assert!(lines_match(&said(&["...", "z"]), &["z"]));

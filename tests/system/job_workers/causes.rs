@@ -13,7 +13,7 @@ fn finished(cluster: &Cluster, id: &str) -> Value {
 }
 
 #[test]
-fn each_failure_has_its_cause() {
+fn each_kind_of_job_failure_reports_its_cause() {
     let cluster = Cluster::start("causes", 1, &["--slots", "8", "--resource", "mem=1GiB"]);
     let failed = submit(&cluster, &[], "exit 3");
     let cancelled = submit(&cluster, &["--delay", "1h"], "true");

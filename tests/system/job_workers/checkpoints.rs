@@ -183,7 +183,7 @@ fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
 }
 
 #[test]
-fn a_script_cleans_up_although_its_step_cannot_be_saved() {
+fn worker_stop_runs_the_term_trap_during_a_blocked_step_save() {
     let mut deploy = Deploy::start("steps trap", "1m");
     let (gate, notice) = (Gate::new(&deploy.cluster, "gate"), deploy.cluster.dir().join("notice"));
     let step =

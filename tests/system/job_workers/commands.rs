@@ -140,7 +140,7 @@ fn command_gets_its_options_and_a_clean_environment() {
 }
 
 #[test]
-fn invalid_combinations_say_what_to_do() {
+fn invalid_flag_combinations_are_rejected_with_a_hint() {
     let cluster = cluster("commands usage", 1);
     for (flags, advice) in [
         ("", "or --commands"),
@@ -349,7 +349,7 @@ fn drained_worker_exits_and_takes_jobs_after_its_restart() {
 }
 
 #[test]
-fn forget_ends_the_attempts_of_a_dead_worker() {
+fn forget_command_ends_the_attempts_of_a_dead_worker() {
     let cluster = cluster("commands forget", 1);
     let worker = worker(&cluster);
     let job = submit(&cluster, &["--lease", "1h"], "echo started; sleep 60");

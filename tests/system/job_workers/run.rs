@@ -202,7 +202,7 @@ fn large_binary_output_survives_a_leader_kill_in_bounded_memory() {
 }
 
 #[test]
-fn zero_retries_make_75_an_ordinary_exit_code() {
+fn exit_code_75_is_not_retried_when_retries_are_zero() {
     let cluster = Cluster::start("run no retries", 1, &[]);
     let (code, _, stderr) = bash(&cluster, "raftq run --retries 0 -- sh -c 'exit 75'");
     assert_eq!(code, 75, "{stderr}");
@@ -224,7 +224,7 @@ fn restart_after_partial_output_exits_with_125() {
 }
 
 #[test]
-fn every_restart_is_reported_and_only_duplicated_stdout_fails() {
+fn run_reports_retries_and_exits_125_if_they_repeat_stdout() {
     let cluster = Cluster::start("run retries", 1, &[]);
     let cursor = "raftq cursor n $RAFTQ_ATTEMPT";
     for (options, each_attempt, expected, stdout) in [

@@ -277,7 +277,7 @@ fn fences_block_frozen_workers_and_each_effect_happens_once() {
 /// B4, B5: jobs that completed after a backup run again after the restore, and the store accepts
 /// all their writes.
 #[test]
-fn store_accepts_all_writes_after_a_restore() {
+fn fenced_sqlite_store_accepts_writes_after_a_cluster_restore() {
     const PAYMENTS: i64 = 10;
     let mut cluster = Cluster::start("fence restore", 1, &["--slots", "0"]);
     let dir = StoreDir::new(&cluster);

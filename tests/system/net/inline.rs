@@ -87,7 +87,7 @@ fn pipelined_submits_are_merged_and_other_requests_are_queued() {
 }
 
 #[test]
-fn request_declined_inline_is_queued() {
+fn request_that_cannot_be_handled_inline_is_queued() {
     let (node, brought) = with_runner(false);
     let mut client = Client::connect(node.addr);
     client.send(1, &get_job());
@@ -121,7 +121,7 @@ fn pipelined_peer_message_is_queued() {
 }
 
 #[test]
-fn peer_message_declined_inline_is_queued() {
+fn peer_message_that_cannot_be_handled_inline_is_queued() {
     let (node, brought) = with_runner(false);
     let mut peer = Client::peer(node.addr, 2, 1, Role::Raft);
     peer.send_frame(&message(1, 10).to_frame());

@@ -298,7 +298,7 @@ fn view_with_failures() -> Look {
 }
 
 #[test]
-fn dead_lists_the_newest_failures_first() {
+fn dead_command_lists_the_newest_failures_first() {
     let node = Node::start();
     serve_local_reads_with(&node, view_with_failures);
     let [one, two] = [0, 1].map(|n| job(n).id.to_string());
@@ -331,7 +331,7 @@ fn job_shows_its_wait_conditions_and_attempts() {
 }
 
 #[test]
-fn why_gives_a_line_for_each_reason() {
+fn why_command_prints_a_line_for_each_wait_reason() {
     let node = Node::start();
     serve_local_reads_with(&node, view_with_failures);
     let why = send_text(&node, &format!("why {}\n", job(3).id));

@@ -363,7 +363,7 @@ fn each_workflow_is_listed_once_and_its_graph_has_every_edge() {
 }
 
 #[test]
-fn retry_by_cause_includes_the_later_stages_on_request() {
+fn retry_of_jobs_with_the_same_error_can_include_their_dependents() {
     let cluster = Cluster::start("web retry cause", 1, &[]);
     let addr = cluster.addr(1);
     let roots = submit(&cluster, [task("resize", "1"), task("other", "1")]);

@@ -11,7 +11,7 @@ use crate::cli::support::addresses::{Origin, Target};
 use crate::cli::support::credentials;
 use crate::cli::support::exit::{Effect, Exit, Failure, exit_of, narrate};
 use crate::client::blocking::{Client, OutputReader, Watcher};
-use crate::client::bulk_changes::{Elements, Outline};
+use crate::client::bulk_changes::{ArrayElements, DependencyInfo};
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
 use crate::client::job::new_id;
@@ -300,7 +300,7 @@ impl Session {
     pub(in crate::cli) fn retry_in_mode(
         &self,
         ids: &[JobId],
-        elements: &Elements,
+        elements: &ArrayElements,
         mode: RetryMode,
         correction: &Correction,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
@@ -318,7 +318,7 @@ impl Session {
     /// Returns the jobs whose retry would block an ordered group, each with an explanation.
     pub(in crate::cli) fn retries_blocking_groups(
         &self,
-        jobs: &[Outline],
+        jobs: &[DependencyInfo],
     ) -> Result<BTreeMap<JobId, String>, Failure> {
         let found =
             crate::tasks::block_on(self.async_client().retries_that_would_block_groups(jobs));

@@ -171,7 +171,7 @@ fn saved_reports_are_sent_first() {
 /// If the other job were released sooner, it would return to the same incarnation and lose an
 /// attempt.
 #[test]
-fn guard_death_releases_other_jobs_and_reregisters() {
+fn guard_crash_drains_before_releasing_bystander_jobs() {
     let mut protocol = busy_worker(&[7, 8]).0.with_commands();
     protocol.on_guard_crash(Fence(7));
     protocol.record_release(Fence(8));

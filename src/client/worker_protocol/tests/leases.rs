@@ -68,7 +68,7 @@ fn abandoned_fences(orders: &[DriverAction]) -> Vec<u64> {
 }
 
 #[test]
-fn leased_attempt_outlives_its_incarnation_and_is_adopted() {
+fn leased_attempt_keeps_running_across_reregistration() {
     let mut protocol =
         worker_running(RunnerKind::Handlers, vec![assignment(7), leased_assignment(8)]);
     let orders = protocol.step(at(2500));
@@ -149,7 +149,7 @@ fn lease_grows_and_never_shrinks() {
 }
 
 #[test]
-fn attempts_that_are_not_adopted_stop() {
+fn attempts_withdrawn_at_reregistration_are_stopped() {
     let withdrawn = adoption_reply(&[(7, Status::Cancelled), (8, Status::Pending)]);
     for (answer, kills) in
         [(withdrawn, [Some(19_300), Some(5001), None]), (Ok(Reply::Registered), [Some(5001); 3])]
@@ -250,7 +250,9 @@ fn kill_after_timer_starts_after_the_wait_for_running_steps() {
     let mut protocol =
         worker_running(RunnerKind::Handlers, (6..=9).map(leased_assignment).collect());
     protocol.stop(at(10));
-    [6, 7, 8].into_iter().for_each(|fence| protocol.record_steps(Fence(fence), Steps::Running));
+    [6, 7, 8]
+        .into_iter()
+        .for_each(|fence| protocol.record_steps(Fence(fence), StepActivity::Running));
     let running_at = |protocol: &mut WorkerProtocol, ms| {
         protocol.step(at(ms));
         protocol.running.keys().map(|fence| fence.0).collect::<Vec<_>>()
@@ -258,7 +260,7 @@ fn kill_after_timer_starts_after_the_wait_for_running_steps() {
     assert_eq!(running_at(&mut protocol, 9), [6, 7, 8, 9]);
     assert_eq!(running_at(&mut protocol, 10), [6, 7, 8]);
     protocol.withdraw(Fence(6), Abandoned::Cancelled, at(20));
-    protocol.record_steps(Fence(7), Steps::Idle);
+    protocol.record_steps(Fence(7), StepActivity::Idle);
     assert_eq!(running_at(&mut protocol, 20), [8]);
     assert_eq!(running_at(&mut protocol, 2509), [8]);
     assert_eq!(running_at(&mut protocol, 2510), [0; 0]);
@@ -272,7 +274,7 @@ fn wait_for_steps_is_half_of_kill_after_and_at_most_five_seconds() {
         let mut protocol = worker_running(RunnerKind::Handlers, vec![leased_assignment(7)]);
         protocol.running.values_mut().for_each(|it| it.attempt.kill_after_ms = Some(kill_after_ms));
         protocol.stop(at(0));
-        protocol.record_steps(Fence(7), Steps::Running);
+        protocol.record_steps(Fence(7), StepActivity::Running);
         protocol.step(at(wait_ms - 1));
         assert!(protocol.stopping.is_empty());
         protocol.step(at(wait_ms));

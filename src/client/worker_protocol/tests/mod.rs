@@ -29,7 +29,7 @@ fn at(ms: u64) -> Moment {
 }
 
 fn protocol(seed: u64) -> WorkerProtocol {
-    let profile = Profile {
+    let profile = ProtocolConfig {
         resources: Resources::default(),
         selection: Selection::default(),
         worker: WorkerId::new("w").unwrap(),

@@ -82,7 +82,7 @@ impl Machine {
         mode: RetryMode,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        let Some(array) = self.find_array_listed_alone(ids) else {
+        let Some(array) = self.array_with_omitted_elements(ids) else {
             return Outcome::Retried(self.retry(ids, mode, events));
         };
         let reason = format!(
@@ -92,7 +92,7 @@ impl Machine {
         Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason)); ids.len()])
     }
 
-    fn find_array_listed_alone(&self, ids: &[JobId]) -> Option<JobId> {
+    fn array_with_omitted_elements(&self, ids: &[JobId]) -> Option<JobId> {
         let jobs = || ids.iter().filter_map(|id| self.jobs.get(id));
         let arrays = jobs().filter(|job| job.is_array() && job.status != Status::Completed);
         let mut arrays =

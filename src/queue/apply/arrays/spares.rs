@@ -13,8 +13,8 @@ use crate::types::{JobId, Level};
 
 impl Job {
     /// Returns the id of the array, if this job is a spare.
-    pub(in crate::queue) fn array_id_if_spare(&self) -> Option<JobId> {
-        self.retaining_reader_id().filter(|reader| *reader == self.id).and(self.options().batch)
+    pub(in crate::queue) fn retaining_array_id(&self) -> Option<JobId> {
+        self.retaining_dependent_id().filter(|reader| *reader == self.id).and(self.options().batch)
     }
 }
 
@@ -22,7 +22,7 @@ impl Machine {
     /// Keeps an element of a completed array if the budget allows it. Returns whether the job must
     /// not be purged yet. To make room, one call evicts at most one older spare, and the caller
     /// comes back to this job later.
-    pub(in crate::queue::apply) fn retain_as_spare(&mut self, id: JobId) -> bool {
+    pub(in crate::queue::apply) fn retain_array_element(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|_| self.level >= Level::ARRAY_RESULTS);
         let Some(job) = job.filter(|job| self.completed_array_of(job).is_some()) else {
             return false;
@@ -32,9 +32,9 @@ impl Machine {
             self.set_retained_for(id, Some(id));
             return true;
         }
-        results.has_older_spare(job)
-            && results.can_retain_without_spares(job, &self.limits)
-            && self.evict_oldest_spare()
+        results.has_older_retained_element(job)
+            && results.fits_after_evicting_elements(job, &self.limits)
+            && self.evict_oldest_element()
     }
 
     fn completed_array_of(&self, element: &Job) -> Option<&Job> {
@@ -42,37 +42,38 @@ impl Machine {
     }
 
     /// Returns whether spares are kept for an array that was purged, or is no longer completed.
-    pub(in crate::queue::apply) fn has_orphaned_spares(&self, array: JobId) -> bool {
-        self.indexes.results().first_spare_of(array).is_some()
+    pub(in crate::queue::apply) fn has_orphaned_elements(&self, array: JobId) -> bool {
+        self.indexes.results().first_retained_element_of(array).is_some()
             && self.jobs.get(&array).is_none_or(|job| job.status != Status::Completed)
     }
 
     /// Returns a spare that has outlived its array, or whose space is needed.
-    pub(in crate::queue::apply) fn excess_spare(&self) -> Option<JobId> {
+    pub(in crate::queue::apply) fn evictable_element(&self) -> Option<JobId> {
         let results = self.indexes.results();
-        let oldest = results.has_spares().then(|| results.spares().next())??;
-        if let Some(array) = self.relations.first_array_with_orphans() {
-            return results.first_spare_of(array);
+        let oldest =
+            results.has_retained_elements().then(|| results.retained_elements().next())??;
+        if let Some(array) = self.relations.array_with_orphaned_elements() {
+            return results.first_retained_element_of(array);
         }
         let is_full = self.memory_bytes() > self.limits.resident_bytes_max;
         (is_full || results.exceeds_budget(&self.limits)).then_some(oldest)
     }
 
     /// Returns the oldest spares, which a shortage purges before any other job.
-    pub(crate) fn oldest_spares(&self, max: usize) -> Vec<JobId> {
-        self.indexes.results().spares().take(max).collect()
+    pub(crate) fn oldest_retained_elements(&self, max: usize) -> Vec<JobId> {
+        self.indexes.results().retained_elements().take(max).collect()
     }
 
     /// Returns `false` if there is no spare.
-    pub(in crate::queue::apply) fn evict_oldest_spare(&mut self) -> bool {
-        let Some(id) = self.indexes.results().spares().next() else { return false };
-        self.evict_spare(id);
+    pub(in crate::queue::apply) fn evict_oldest_element(&mut self) -> bool {
+        let Some(id) = self.indexes.results().retained_elements().next() else { return false };
+        self.evict_retained_element(id);
         true
     }
 
     /// Purges a spare, or passes it on to a reader that was submitted later.
-    pub(in crate::queue::apply) fn evict_spare(&mut self, id: JobId) {
-        if self.retain_for_reader(id) {
+    pub(in crate::queue::apply) fn evict_retained_element(&mut self, id: JobId) {
+        if self.retain_for_dependent(id) {
             return;
         }
         // Purged ids count against the resident limit. This one expires as if the element had been

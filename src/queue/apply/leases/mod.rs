@@ -18,9 +18,9 @@ use crate::jobs::lease::{
     LeaseView, ProcessClaim,
 };
 use crate::phrases::{RETURNED_WITHOUT_ATTEMPT, WAS_LOST};
-use crate::queue::apply::workers::Loss;
+use crate::queue::apply::workers::LossReason;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
-use crate::queue::index::suspects::{Blame, Crash};
+use crate::queue::index::suspects::{Blame, CrashEvidence};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -110,7 +110,7 @@ impl Machine {
         &mut self,
         worker: Arc<Worker>,
         claim: Option<&ProcessClaim>,
-        crash: Option<Crash>,
+        crash: Option<CrashEvidence>,
     ) -> Arc<Worker> {
         let process = self.leases.process_of(&worker.id);
         let Some(process) = process.filter(|_| !is_planted(Bug::LeaseIgnored)) else {
@@ -249,7 +249,7 @@ impl Machine {
             return self.finish_stopping_attempt(job, fence);
         }
         let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
-        self.requeue_lost(job, Loss::Died { blame, cause: fate, last: &mut None }, events);
+        self.requeue_lost(job, LossReason::Died { blame, cause: fate, last: &mut None }, events);
     }
 }
 

@@ -8,8 +8,8 @@ use crate::jobs::job::{NewJob, PAST_MAX};
 use crate::jobs::resources::{
     AttemptUsage, DeviceHolder, JobUsage, Resources, Selection, Size, Usage, WorkerResources,
 };
-use crate::queue::index::hardware::Hardware;
-use crate::queue::index::resources::{Allocations, Grant, Room};
+use crate::queue::index::hardware::HardwareIndex;
+use crate::queue::index::resources::{Allocations, Grant, WorkerCapacity};
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -32,20 +32,23 @@ impl Machine {
 
     /// Returns all that a live worker has. A released worker would not tell a job its slots, so it
     /// counts as having one.
-    pub(crate) fn capacity(&self, worker: &Worker) -> Room {
+    pub(crate) fn capacity(&self, worker: &Worker) -> WorkerCapacity {
         let slots = if self.supports_leases(&worker.id) { worker.slots } else { 1 };
-        Room::new(slots, self.allocations.offer_of(&worker.id).unwrap_or(&Resources::NONE))
+        WorkerCapacity::new(
+            slots,
+            self.allocations.declared_resources_of(&worker.id).unwrap_or(&Resources::NONE),
+        )
     }
 
     /// Returns what a live worker has free.
-    pub(in crate::queue) fn free_capacity(&self, worker: &Worker) -> Room {
+    pub(in crate::queue) fn free_capacity(&self, worker: &Worker) -> WorkerCapacity {
         self.allocations.free_capacity(&worker.id, worker.slots - self.occupied_slots(worker))
     }
 
-    pub(in crate::queue) fn hardware(&self) -> &Hardware {
+    pub(in crate::queue) fn hardware(&self) -> &HardwareIndex {
         self.allocations.hardware(|| {
             let workers = self.registry.iter().filter(|it| self.supports_leases(&it.id));
-            Hardware::new(workers.map(|worker| (&**worker, self.capacity(worker))))
+            HardwareIndex::new(workers.map(|worker| (&**worker, self.capacity(worker))))
         })
     }
 
@@ -61,7 +64,7 @@ impl Machine {
 
     /// Returns whether a job of this size fits on a live worker that has nothing else to do.
     pub(crate) fn fits_on_idle_worker(&self, worker: &Worker, size: &Size) -> bool {
-        let offer = self.allocations.offer_of(&worker.id);
+        let offer = self.allocations.declared_resources_of(&worker.id);
         let has = |(name, amount): (&str, u64)| {
             offer.and_then(|offer| offer.get(name)).is_some_and(|it| it.amount() >= amount)
         };
@@ -143,7 +146,7 @@ impl Machine {
     /// Returns a live worker's resources, if it has declared any or selects its jobs.
     pub(crate) fn worker_resources(&self, worker: &WorkerId) -> Option<WorkerResources> {
         let (offered, selection) =
-            (self.allocations.offer_of(worker), self.worker_job_selection(worker));
+            (self.allocations.declared_resources_of(worker), self.worker_job_selection(worker));
         (offered.is_some() || !selection.is_empty()).then(|| WorkerResources {
             worker: worker.clone(),
             offered: offered.cloned().unwrap_or_default(),

@@ -183,7 +183,7 @@ fn clean_environment_depends_on_the_bootstrap_level() {
 }
 
 #[test]
-fn setup_and_layout_survive_the_log_and_an_image() {
+fn command_setup_and_output_layout_survive_the_log_and_a_snapshot() {
     let mut rig = Rig::at_level(Level::COMMANDS);
     rig.register_command_worker("w", 4);
     let setup = Setup {

@@ -365,7 +365,7 @@ fn callback_retried_with_its_member_runs_after_it() {
 }
 
 #[test]
-fn failed_chain_emits_no_due_change_and_retries_in_order() {
+fn failed_chain_is_never_reported_as_due_and_retries_in_order() {
     let mut rig = rig();
     rig.submit_all([command(1), dependent(2, &[1]), dependent(3, &[2])]);
     rig.run(1, false);

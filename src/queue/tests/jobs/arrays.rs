@@ -115,7 +115,7 @@ fn element_retention_moves_to_the_dependent_over_several_entries() {
     let rig = &mut rig_with_array_and_reader(Level::ELEMENTS, 400, false).unchecked();
     (0..400).for_each(|position| run(rig, position, true));
     let is_passed_on = |rig: &Rig, position| {
-        rig.machine.job(element(position).id).unwrap().retaining_reader_id() == Some(id(MERGE))
+        rig.machine.job(element(position).id).unwrap().retaining_dependent_id() == Some(id(MERGE))
     };
     let passed_on = |rig: &Rig| (0..400).filter(|position| is_passed_on(rig, *position)).count();
     assert!(passed_on(rig) < 100);
@@ -130,7 +130,7 @@ fn only_the_array_and_its_direct_dependents_can_read_elements() {
         let after = JobIds::new([id(MERGE)]);
         rig.submit_all([command_with(3, Options { after, ..Options::default() })]);
         let element = rig.machine.job(element(0).id).unwrap();
-        let reads = |number| rig.machine.is_read_by(element, rig.job(number));
+        let reads = |number| rig.machine.is_input_of(element, rig.job(number));
         assert_eq!([ARRAY, MERGE, 3].map(reads), [true, true, false]);
     }
 }
@@ -201,7 +201,7 @@ fn a_retry_of_an_array_without_its_elements_changes_nothing() {
 }
 
 #[test]
-fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
+fn retrying_an_array_element_invalidates_checkpoints_of_dependents() {
     let rig = &mut rig_with_array(1, 1);
     let (after, after_failed) = (JobIds::new([id(ARRAY)]), Some(AfterFailed::Run));
     rig.submit_all([command_with(100, Options { after, after_failed, ..Options::default() })]);

@@ -92,7 +92,7 @@ fn duplicate_id_or_key_rejects_the_batch() {
 }
 
 #[test]
-fn whole_batch_must_fit() {
+fn batch_is_rejected_unless_all_of_it_fits_the_memory_limit() {
     let mut full = Rig::new();
     full.submit_commands(1..=3);
     let resident_bytes_max = full.machine.resident_bytes();

@@ -131,7 +131,7 @@ fn step_name_can_be_claimed_once_per_attempt() {
 }
 
 #[test]
-fn checkpoint_progress_refunds_attempts_lost_with_workers() {
+fn worker_loss_after_a_new_checkpoint_does_not_count_against_retries() {
     let rig = &mut rig_with_running_job(0);
     let mut incarnations = 2..;
     let mut lose_after = |rig: &mut Rig, save: CheckpointWrite| {

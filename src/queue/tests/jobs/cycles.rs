@@ -245,7 +245,7 @@ fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
 }
 
 #[test]
-fn first_member_of_each_batch_gets_the_same_search_budget() {
+fn cycle_search_limit_is_the_same_for_the_first_job_of_each_batch() {
     let max = CYCLE_JOBS_MAX as u64;
     let mut rig = Rig::new().unchecked();
     // The batches have from one fewer to two more dependents than the search limit.

@@ -70,7 +70,7 @@ fn counted_delays_and_errors_use_the_same_retry_budget() {
 }
 
 #[test]
-fn group_hold_that_uses_a_retry_lasts_exactly_its_delay() {
+fn group_pause_counted_as_a_retry_lasts_exactly_the_requested_delay() {
     let mut rig = Rig::with_round_trips(Level::PLACEMENT).with_worker(1);
     rig.submit(member_with(1, "a", Options { retries: 1, ..Options::default() }));
     rig.submit(member_with(2, "a", Options::default()));
@@ -96,7 +96,7 @@ fn assignments_advertise_counted_delay_support_from_level_9() {
 }
 
 #[test]
-fn hold_blocks_only_its_group_and_outlives_its_job() {
+fn group_pause_blocks_only_that_group_and_outlives_the_requesting_job() {
     let mut rig = rig(1);
     submit_to_groups(&mut rig, 1, &["a", "a", "b"]);
     assert_eq!(rig.start_scheduled_jobs(), [1]);
@@ -131,7 +131,7 @@ fn run_now_ends_delays_and_holds_but_not_dependencies() {
 }
 
 #[test]
-fn next_step_note_applies_only_to_its_own_attempt() {
+fn requested_retry_behaviour_applies_only_to_the_requesting_attempt() {
     let mut rig = rig(9);
     submit_to_groups(&mut rig, 1, &[""]);
     rig.start_scheduled_jobs();

@@ -182,7 +182,7 @@ fn wait_after_a_failure_is_not_reported_as_one() {
     assert!(rig.try_assign(1));
     suspend(&mut rig, "go");
     assert_eq!(rig.changes.iter().map(|it| it.error.is_some()).collect::<Vec<_>>(), [false]);
-    assert_eq!(rig.machine.drain_ended_work().count(), 0);
+    assert_eq!(rig.machine.drain_finish_events().count(), 0);
     assert!(!rig.job(1).is_backing_off());
 }
 

@@ -201,10 +201,13 @@ fn new_dependent_protects_retained_array_elements_from_eviction() {
     let rig = &mut small_rig(Level::ARRAY_RESULTS);
     run_array(rig, ARRAY, 5, RESULT_BYTES);
     submit_reader(rig, [ARRAY]);
-    let spares = rig.machine.oldest_spares(usize::MAX);
+    let spares = rig.machine.oldest_retained_elements(usize::MAX);
     assert_eq!(spares.len(), 4);
     rig.apply(Command::DropJob(spares));
-    assert_eq!((stored_element_count(rig, ARRAY), rig.machine.oldest_spares(1)), (5, vec![]));
+    assert_eq!(
+        (stored_element_count(rig, ARRAY), rig.machine.oldest_retained_elements(1)),
+        (5, vec![])
+    );
 }
 
 #[test]
@@ -213,7 +216,7 @@ fn lower_budget_or_memory_shortage_evicts_retained_elements() {
     run_array(rig, ARRAY, 6, RESULT_BYTES);
     rig.apply(Command::SetLimits(Limits { resident_bytes_max: 200_000, ..small_limits(1) }));
     assert_eq!(stored_element_count(rig, ARRAY), 3);
-    rig.apply(Command::DropJob(rig.machine.oldest_spares(2)));
+    rig.apply(Command::DropJob(rig.machine.oldest_retained_elements(2)));
     assert_eq!(stored_element_count(rig, ARRAY), 1);
     assert!(rig.machine.job(element_id(id(ARRAY), 5)).is_some());
 }

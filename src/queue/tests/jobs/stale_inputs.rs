@@ -176,7 +176,7 @@ fn running_job_with_stale_steps_fails_instead_of_completing() {
 }
 
 #[test]
-fn stale_inputs_only_flag_a_stepless_first_attempt_but_fail_a_retry() {
+fn without_checkpoints_stale_inputs_mark_a_first_run_but_fail_a_retry() {
     for is_batch in [false, true] {
         let rig = &mut rig_with_running_reader(Level::PLACEMENT, is_batch, 1);
         let second = &mut rig.clone();

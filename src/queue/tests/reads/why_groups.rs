@@ -19,7 +19,7 @@ fn higher_priority_count(rig: &Rig, number: u64) -> Option<u64> {
 }
 
 #[test]
-fn higher_priorities_are_counted_across_the_queue() {
+fn why_counts_higher_priority_jobs_in_all_groups() {
     use GroupRuleChange::{Limit, OrderedLimit};
     let urgent = || Options { priority: 9, ..Options::default() };
     for rule in [Limit(None), Limit(Some(1)), OrderedLimit(1)] {

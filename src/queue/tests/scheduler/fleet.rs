@@ -6,7 +6,7 @@ use crate::jobs::job::{NewJob, Serves};
 use crate::jobs::lease::{ProcessClaim, ProcessId};
 use crate::jobs::options::Options;
 use crate::jobs::resources::{Resource, Selection};
-use crate::queue::scheduler::{Memory, Proposed, schedule_with_history};
+use crate::queue::scheduler::{Proposed, RoundHints, schedule_with_hints};
 use crate::queue::tests::builders::{command_with, number, queue, registration, tags};
 use crate::queue::tests::rig::Rig;
 use crate::types::{GroupName, Level};
@@ -50,7 +50,7 @@ pub(super) fn host(slots: u32, resources: Amounts<'_>) -> Host<'_> {
 
 pub(super) struct Fleet {
     pub(super) rig: Rig,
-    pub(super) memory: Memory,
+    pub(super) memory: RoundHints,
     /// The process of the workers that register.
     pub(super) process: ProcessId,
     last_job: u64,
@@ -60,7 +60,7 @@ impl Fleet {
     /// Creates a fleet that is checked and restored from a snapshot after each entry.
     pub(super) fn with_round_trips() -> Self {
         let (rig, process) = (Rig::with_round_trips(Level::PLACEMENT), ProcessId([1; 16]));
-        Self { rig, memory: Memory::default(), process, last_job: 0 }
+        Self { rig, memory: RoundHints::default(), process, last_job: 0 }
     }
 
     /// Creates a fleet whose cached skylines outlive the entries.
@@ -111,7 +111,7 @@ impl Fleet {
 
     pub(super) fn schedule(&mut self) -> Vec<Pair> {
         let (machine, memory) = (&self.rig.machine, &mut self.memory);
-        schedule_with_history(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
+        schedule_with_hints(machine, &|_, _| true, &Proposed::default(), memory, usize::MAX)
     }
 
     /// Applies the scheduler's choice, none of which may be rejected. Returns the jobs that start.

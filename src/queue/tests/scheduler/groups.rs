@@ -83,7 +83,7 @@ fn priority_overrides_round_robin() {
 }
 
 #[test]
-fn queues_take_turns_only_from_level_7() {
+fn queues_are_scheduled_round_robin_only_from_level_7() {
     for (level, expected) in [(Level::CORRECTIONS, [1, 2, 3, 4]), (Level::GROUPS, [1, 4, 2, 3])] {
         let mut rig = Rig::at_level(level);
         rig.register_command_worker("w", 1);
@@ -110,7 +110,7 @@ fn starting_a_tagged_job_advances_the_queue_round_robin() {
 
 /// The queue's limit keeps its last job waiting beside an idle worker, so that line keeps its turn.
 #[test]
-fn job_for_other_workers_gives_its_queue_no_extra_turns() {
+fn job_waiting_for_other_workers_does_not_skew_queue_round_robin() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let payloads = registration("idle", 1, 1, Serves::Payloads(vec![queue("q")]));
@@ -130,7 +130,7 @@ fn job_for_other_workers_gives_its_queue_no_extra_turns() {
 }
 
 #[test]
-fn job_for_other_workers_gives_ungrouped_jobs_no_extra_turns() {
+fn job_waiting_for_other_workers_does_not_favour_ungrouped_jobs() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
     let mut rig = Rig::at_level(Level::GROUPS);
@@ -147,7 +147,7 @@ fn job_for_other_workers_gives_ungrouped_jobs_no_extra_turns() {
 
 /// A queue with more than 32 sets of tags does not update the turns of lines with several tags.
 #[test]
-fn queue_with_many_tag_sets_takes_turns() {
+fn queue_with_many_tag_sets_is_scheduled_round_robin() {
     let needs = |names: &[&str]| Options { tags: tags(names), ..Options::default() };
     for rival in [member(11, "other", ""), member(11, "q", "g")] {
         let mut rig = Rig::at_level(Level::GROUPS);

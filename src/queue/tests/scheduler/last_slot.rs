@@ -90,7 +90,7 @@ fn slot_reservation_expires_while_a_long_attempt_blocks_the_job() {
 }
 
 #[test]
-fn only_the_next_group_in_turn_reserves_its_slot() {
+fn only_the_next_group_in_round_robin_order_reserves_a_slot() {
     let mut rig = rig_with_busy_gpu(Level::RESILIENCE, group_limit(1));
     submit_to_groups(&mut rig, 1, &["a", "b", "c"]);
     for (number, group) in (11..).zip(["a", "b", "c"]) {

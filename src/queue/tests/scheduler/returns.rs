@@ -41,7 +41,7 @@ fn declined_job_tries_each_worker_once_before_repeating() {
 }
 
 #[test]
-fn only_a_declined_job_avoids_its_worker() {
+fn job_avoids_its_previous_worker_only_if_that_worker_declined_it() {
     let long = format!("{}: waiting for another version", "€".repeat(100));
     for (error, next, expected) in [
         ("unknown field 'cents': waiting for another version", DELAY, "canary"),

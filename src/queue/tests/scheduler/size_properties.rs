@@ -11,7 +11,7 @@ use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::Class;
-use crate::queue::index::resources::Room;
+use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::workers::{Load, Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -30,8 +30,8 @@ type Kind<'a> = (Size, Class, Option<&'a QueueName>);
 /// A worker as the naive scheduler sees it.
 struct Node<'a> {
     worker: &'a Worker,
-    capacity: Room,
-    room: Room,
+    capacity: WorkerCapacity,
+    room: WorkerCapacity,
     used: u32,
     /// Orders the workers by their latest assignment.
     chosen: (usize, u64),
@@ -96,7 +96,7 @@ fn naive_schedule(machine: &Machine) -> Vec<Pair> {
         nodes.push(Node {
             worker,
             capacity: machine.capacity(worker),
-            room: Room::new(worker.slots - used, &machine.allocations().free(&worker.id)),
+            room: WorkerCapacity::new(worker.slots - used, &machine.allocations().free(&worker.id)),
             used,
             chosen: (0, worker.last_assigned.0),
             was_free: used < worker.slots,
@@ -233,7 +233,7 @@ fn sized_jobs_match_a_naive_scheduler() {
 }
 
 #[test]
-fn job_that_fits_waits_only_for_a_reservation() {
+fn job_that_fits_a_free_worker_starts_unless_that_worker_is_reserved() {
     for seed in 0..sample_or_full(2, 12) {
         println!("seed {seed}");
         run(seed, true, |machine| {
@@ -256,7 +256,7 @@ fn job_that_fits_waits_only_for_a_reservation() {
                 let is_unruled = machine.rules(&job.queue).is_none();
                 let group = machine.group_of(job);
                 let may_start =
-                    is_unruled && group.is_none_or(|it| it.is_offered_lane(&job.lane()));
+                    is_unruled && group.is_none_or(|it| it.is_schedulable_lane(&job.lane()));
                 let fits = free
                     .iter()
                     .any(|it| machine.accepts_job(it, job) && machine.has_room(it, &job.size()));

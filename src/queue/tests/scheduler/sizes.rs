@@ -7,7 +7,7 @@ use crate::jobs::job::Status;
 use crate::jobs::lease::{Lease, ProcessId};
 use crate::jobs::options::Options;
 use crate::queue::apply::resources::SIZES_MAX;
-use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, place_with_history};
+use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, preassign_with_hints};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{id, number};
 use crate::queue::tests::rig::{NONE, Rig};
@@ -105,7 +105,7 @@ fn large_job_avoids_workers_with_endless_jobs() {
 }
 
 #[test]
-fn detached_attempt_does_not_pin_the_reservation() {
+fn reservation_moves_off_a_worker_blocked_by_a_detached_attempt() {
     let mut fleet = Fleet::unchecked();
     let stuck = host(4, &[("mem", 1000)]);
     fleet.register("stuck", &stuck);
@@ -161,7 +161,7 @@ fn blocked_largest_worker_does_not_prevent_other_reservations() {
 }
 
 #[test]
-fn overtaken_job_keeps_its_turn() {
+fn job_overtaken_by_smaller_ones_keeps_its_round_robin_position() {
     // The rivals are other queues, and then other groups. Their jobs fit only on the large worker.
     let queues = [("q", ""), ("r", ""), ("s", "")];
     for [own, rivals @ ..] in [queues, [("q", "g"), ("q", "h"), ("q", "i")]] {
@@ -204,8 +204,8 @@ fn measure_scheduler_steps(workers: u64, jobs: u64, job: Generator) -> [u64; 3] 
         let job = fleet.new_job("other", Options::default());
         let (machine, proposed) = (&fleet.rig.machine, Proposed::default());
         let jobs = std::slice::from_ref(&job);
-        let pairs =
-            place_with_history(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs).unwrap();
+        let pairs = preassign_with_hints(machine, &|_, _| true, &proposed, &mut fleet.memory, jobs)
+            .unwrap();
         let job_number = number(job.id);
         fleet.rig.submit_all([job]);
         assert_eq!(fleet.rig.assign(pairs), 1);

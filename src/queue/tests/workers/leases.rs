@@ -219,7 +219,7 @@ fn lease_that_expired_before_reregistration_stays_expired() {
 }
 
 #[test]
-fn another_process_with_the_same_name_neither_adopts_nor_requeues() {
+fn new_process_with_the_same_worker_name_leaves_leased_attempts_detached() {
     for process in [Some(2), None] {
         let mut rig = rig_with_running_jobs(Some(1), [leased_options()]);
         register(&mut rig, 2, process, &[1]);

@@ -67,7 +67,7 @@ fn assert_only_culprit_fails(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
 }
 
 #[test]
-fn job_that_crashes_its_worker_fails_alone() {
+fn job_that_crashes_its_worker_fails_without_failing_other_jobs() {
     for culprit in [1, 5, 9] {
         let mut rig = rig(Level::RESILIENCE, 10);
         rig.apply(Command::SubmitJob((1..=9).map(plain_job).collect()));
@@ -90,7 +90,7 @@ fn crashing_job_does_not_fail_jobs_with_earlier_worker_losses() {
 }
 
 #[test]
-fn crashing_job_in_a_backlog_gets_only_one_free_attempt() {
+fn crashing_job_in_a_backlog_gets_only_one_uncounted_attempt() {
     let mut rig = rig(Level::RESILIENCE, 4);
     rig.apply(Command::SubmitJob((1..=40).map(plain_job).collect()));
     assert_eq!(assert_only_culprit_fails(&mut rig, 1, 40), 4);
@@ -130,7 +130,7 @@ fn start_and_crash(rig: &mut Rig, started: &[u64]) -> usize {
 }
 
 #[test]
-fn prefetched_jobs_are_not_blamed() {
+fn worker_crash_is_not_attributed_to_prefetched_jobs() {
     let mut rig = prefetching_rig(Level::ELEMENTS, 8);
     for _ in 0..4 {
         assert_eq!(start_and_crash(&mut rig, &[3]), 8);
@@ -141,7 +141,7 @@ fn prefetched_jobs_are_not_blamed() {
 }
 
 #[test]
-fn prefetched_jobs_are_blamed_below_level_10() {
+fn worker_crash_is_attributed_to_prefetched_jobs_below_level_10() {
     let mut rig = prefetching_rig(Level::PLACEMENT, 8);
     assert_eq!([(); 3].map(|()| start_and_crash(&mut rig, &[1])), [8, 8, 1]);
 }
@@ -204,7 +204,7 @@ fn other_jobs_overtake_a_waiting_suspect() {
 }
 
 #[test]
-fn ordered_group_waits_for_its_suspect() {
+fn ordered_group_does_not_overtake_a_job_suspected_of_crashes() {
     let mut rig = rig(Level::RESILIENCE, 4);
     set_rule(&mut rig, GroupRuleChange::OrderedLimit(4));
     crash_twice(&mut rig, [member(1, "q", "a"), member(2, "q", "b"), member(3, "q", "b")]);
@@ -279,7 +279,7 @@ fn suspects_are_isolated_in_a_queue_with_many_tags() {
 }
 
 #[test]
-fn manual_retry_clears_the_suspicion() {
+fn manual_retry_clears_the_crash_suspect_flag() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=2).map(plain_job));
     rig.cancel(2);

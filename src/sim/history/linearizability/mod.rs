@@ -103,7 +103,7 @@ pub fn check<M: Model>(model: &M, history: &[Operation<M::Op>], steps_max: u64) 
 }
 
 /// A placed operation and the data needed to backtrack.
-struct Placed<S> {
+struct LinearizedOp<S> {
     op: usize,
     before: S,
     /// Other states that the operation may have produced.
@@ -118,12 +118,12 @@ struct Search<'a, M: Model> {
     model: &'a M,
     history: &'a [Operation<M::Op>],
     steps_max: u64,
-    list: List,
+    list: EventList,
     /// Unplaced operations with a known outcome.
     unplaced: usize,
     /// Unplaced operations with a known outcome and a rank.
     ranked: BTreeSet<(u64, usize)>,
-    placed: Vec<Placed<M::State>>,
+    placed: Vec<LinearizedOp<M::State>>,
     state: M::State,
     /// The XOR of the placed operations' keys. Two sets collide with a probability of 1 in 10^38.
     set: u128,
@@ -141,7 +141,7 @@ impl<'a, M: Model> Search<'a, M> {
             ranked: BTreeSet::new(),
             history,
             steps_max,
-            list: List::new(history),
+            list: EventList::new(history),
             unplaced: history.iter().filter(|operation| operation.returned.is_some()).count(),
             placed: Vec::new(),
             state: model.initial(),
@@ -172,7 +172,7 @@ impl<'a, M: Model> Search<'a, M> {
                 Some(operation) => {
                     next.clear();
                     self.model.step(&self.state, &operation.op, &mut next);
-                    if self.place(cursor, &mut next) {
+                    if self.try_linearize(cursor, &mut next) {
                         self.list.first()
                     } else {
                         self.list.after(cursor)
@@ -192,7 +192,7 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     /// Places an operation, and moves to the last unvisited state in `next`.
-    fn place(&mut self, op: usize, next: &mut Vec<M::State>) -> bool {
+    fn try_linearize(&mut self, op: usize, next: &mut Vec<M::State>) -> bool {
         let rank = self.rank(op);
         if rank.zip(self.ranked.first()).is_some_and(|(own, lowest)| own.0 > lowest.0) {
             return false;
@@ -208,7 +208,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             let before = std::mem::replace(&mut self.state, state);
             let others = std::mem::take(next);
-            self.placed.push(Placed { op, before, others, is_settled });
+            self.placed.push(LinearizedOp { op, before, others, is_settled });
             self.set = set;
             let is_known = self.has_known_outcome(op);
             self.list.unlink_operation(op, is_known);
@@ -225,7 +225,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// search continues.
     fn backtrack(&mut self) -> Option<usize> {
         loop {
-            let Placed { op, before, others, is_settled } = self.placed.pop()?;
+            let LinearizedOp { op, before, others, is_settled } = self.placed.pop()?;
             let is_known = self.has_known_outcome(op);
             self.list.relink_operation(op, is_known);
             self.ranked.extend(self.rank(op));
@@ -236,7 +236,7 @@ impl<'a, M: Model> Search<'a, M> {
                 continue;
             }
             let mut others = others;
-            if self.place(op, &mut others) {
+            if self.try_linearize(op, &mut others) {
                 return Some(self.list.first());
             }
             return Some(self.list.after(op));
@@ -267,13 +267,13 @@ impl<'a, M: Model> Search<'a, M> {
 }
 
 /// A doubly linked list of events in time order, with constant-time removal and reinsertion.
-struct List {
+struct EventList {
     count: usize,
     next: Vec<usize>,
     prev: Vec<usize>,
 }
 
-impl List {
+impl EventList {
     fn new<O>(history: &[Operation<O>]) -> Self {
         let count = history.len();
         let calls = history.iter().enumerate().map(|(at, it)| (it.invoked, 0, at));

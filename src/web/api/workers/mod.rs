@@ -510,7 +510,7 @@ impl EndBody {
     fn report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
-        let next = next.and_then(|next| next.with_counts_flag(self.counts));
+        let next = next.and_then(|next| next.with_counts_as_retry(self.counts));
         let next = next.and_then(|next| next.with_release_flags(self.interrupted, self.unstarted));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use maud::{Markup, html};
 
 use crate::net::http::messages::Response;
-use crate::web::pages::layout::{self, Content, Frame};
+use crate::web::pages::layout::{self, Content, PageContext};
 
 pub(super) struct Confirmation {
     /// The action and its object, such as `Delete 3 jobs`.
@@ -16,7 +16,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    pub(super) fn respond(&self, frame: &Frame, back: &str) -> Response {
+    pub(super) fn respond(&self, frame: &PageContext, back: &str) -> Response {
         let body = html! {
             form #confirmation method="post" action="do" {
                 h1 #question { (self.label) "?" }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::client::bulk_changes::Outline;
+use crate::client::bulk_changes::DependencyInfo;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
@@ -11,7 +11,7 @@ use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{IdError, Index, JobId};
 use crate::web::pages::actions::{Confirmation, Outcome, required};
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::{Budget, JobFilter, State, failure};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{format_job_count, number};
@@ -117,7 +117,7 @@ impl Operation {
     /// Asks whether to change `targets`. `scope` explains how they were chosen.
     fn confirmation(
         self,
-        frame: &Frame,
+        frame: &PageContext,
         targets: &[&Job],
         scope: &Markup,
         mut fields: Vec<(&'static str, String)>,
@@ -183,7 +183,7 @@ fn selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
     }
 }
 
-fn parse_filter(frame: &Frame, query: &str) -> Result<JobFilter, Refusal> {
+fn parse_filter(frame: &PageContext, query: &str) -> Result<JobFilter, Refusal> {
     let mut query = Query::new(query.as_bytes());
     let filter = JobFilter::parse(&mut query, &frame.zone)?;
     query.end().map(|()| filter)
@@ -203,7 +203,7 @@ async fn read_state_at_log_index<T: Send + 'static>(
 
 pub(super) async fn confirm_selected(
     call: &Call,
-    frame: &Frame,
+    frame: &PageContext,
     form: &mut Query,
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
@@ -240,7 +240,7 @@ pub(super) async fn confirm_selected(
 
 async fn confirm_similar_failures(
     call: &Call,
-    frame: Frame,
+    frame: PageContext,
     form: &mut Query,
     operation: Operation,
     like: JobId,
@@ -304,7 +304,7 @@ fn similar_failures(machine: &Machine, like: JobId) -> Vec<&Job> {
 
 pub(super) async fn confirm_matching(
     call: &Call,
-    frame: &Frame,
+    frame: &PageContext,
     form: &mut Query,
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
@@ -347,7 +347,7 @@ pub(super) async fn confirm_matching(
 /// Returns the jobs that a form selects: by a confirmed filter, by a similar failure, or by id.
 async fn targets(
     call: &Call,
-    frame: &Frame,
+    frame: &PageContext,
     form: &mut Query,
     operation: Operation,
 ) -> Result<Vec<JobId>, Refusal> {
@@ -389,7 +389,7 @@ async fn targets(
 /// `back` is the page on which the action began.
 pub(super) async fn perform(
     call: &Call,
-    frame: &Frame,
+    frame: &PageContext,
     form: &mut Query,
     operation: Operation,
     back: &str,
@@ -454,7 +454,7 @@ pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), R
     let outlines = move |machine: &Machine| {
         let jobs = listed.iter().filter_map(|id| machine.job(*id));
         let jobs = jobs.filter(|job| matches!(job.status, Status::Failed | Status::Cancelled));
-        jobs.map(|job| Outline::from_job(job.view(false))).collect::<Vec<_>>()
+        jobs.map(|job| DependencyInfo::from_job(job.view(false))).collect::<Vec<_>>()
     };
     let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
     let skipped = client.retries_that_would_block_groups(&jobs).await?;

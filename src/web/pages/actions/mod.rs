@@ -25,7 +25,7 @@ use crate::format::input_limits::abridge;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
-use crate::web::pages::layout::{self, Content, Frame, Warning};
+use crate::web::pages::layout::{self, Content, PageContext, Warning};
 use crate::web::pages::widgets::display::capitalize;
 use crate::web::pages::widgets::links::job_url;
 use crate::web::query::Query;
@@ -66,7 +66,7 @@ pub(crate) fn required_right(action: &str) -> Right {
 
 /// Performs a form's action and redirects back. The script gets a short message instead.
 pub(super) async fn handle_action(mut call: Call) -> Response {
-    let frame = Frame::new(&call);
+    let frame = PageContext::new(&call);
     let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
     let respond = if is_script { text_response } else { page_response };
     // Every action needs at least this right.
@@ -95,7 +95,7 @@ pub(super) async fn handle_action(mut call: Call) -> Response {
 }
 
 /// Responds to the script.
-fn text_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn text_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
     let (status, message, link) = match outcome {
         Ok(Outcome::Confirm(confirmation)) => return confirmation.respond(frame, back),
         Ok(Outcome::Done(message)) => (StatusCode::OK, message, None),
@@ -115,7 +115,7 @@ fn text_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -
 }
 
 /// Responds to a browser that submitted the form itself.
-fn page_response(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+fn page_response(frame: &PageContext, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
     match outcome {
         Ok(Outcome::Confirm(confirmation)) => confirmation.respond(frame, back),
         Ok(Outcome::Done(_)) => see_other(back),
@@ -158,7 +158,7 @@ fn unknown_action(action: &str) -> Refusal {
 
 async fn perform(
     call: &Call,
-    frame: &Frame,
+    frame: &PageContext,
     form: &mut Query,
     back: &str,
 ) -> Result<Outcome, Refusal> {

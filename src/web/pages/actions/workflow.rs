@@ -9,7 +9,7 @@ use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::jobs::{append_stale_result_count, foreign_jobs_notice};
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::{format_count, format_job_count};
 use crate::web::query::Query;
 use crate::web::request::Call;
@@ -68,7 +68,7 @@ impl WorkflowAction {
     pub(super) async fn confirm(
         self,
         call: &Call,
-        frame: &Frame,
+        frame: &PageContext,
         form: &mut Query,
     ) -> Result<Confirmation, Refusal> {
         let id: JobId = required(form.get("id")?, "id")?;

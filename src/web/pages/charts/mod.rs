@@ -16,7 +16,7 @@ use self::range::Range;
 use crate::jobs::duration::format_ms;
 use crate::replica::rates::{Counts, Series, Step};
 use crate::types::{Millis, QueueName};
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::display::number;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -42,7 +42,7 @@ impl Charts {
     pub(crate) fn render(
         &self,
         seen: &PageState<'_>,
-        frame: &Frame,
+        frame: &PageContext,
         queue: Option<&QueueName>,
     ) -> Markup {
         let Some(rates) = seen.rates else { return html! {} };

@@ -9,7 +9,7 @@ use crate::jobs::duration::format_ms;
 use crate::replica::task_rates::TaskEvents;
 use crate::types::Millis;
 use crate::web::pages::charts::Range;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::{format_age, number};
 
 /// The height of the data area in pixels.
@@ -118,7 +118,7 @@ pub(super) struct Chart {
 }
 
 impl Chart {
-    pub(super) fn render(&self, frame: &Frame, range: Range) -> Markup {
+    pub(super) fn render(&self, frame: &PageContext, range: Range) -> Markup {
         let peak = self.lines.iter().map(Line::peak).max().unwrap_or_default();
         let half = self.unit.middle_gridline_value(peak);
         let is_empty = self.lines.iter().all(|line| line.values.iter().all(Option::is_none));
@@ -157,7 +157,7 @@ impl Chart {
     }
 
     /// Covers each bucket with a tooltip, and shades the buckets without data.
-    fn tooltips(&self, frame: &Frame, range: Range) -> Markup {
+    fn tooltips(&self, frame: &PageContext, range: Range) -> Markup {
         let values = |bucket: usize| -> Vec<String> {
             let value = |line: &Line| {
                 let value = (*line.values.get(bucket)?)?;
@@ -208,7 +208,7 @@ pub(crate) fn task_chart(buckets: &[TaskEvents]) -> Markup {
 }
 
 /// Labels the times that are round in the viewer's zone.
-fn time_axis(frame: &Frame, range: Range) -> Markup {
+fn time_axis(frame: &PageContext, range: Range) -> Markup {
     let (start, length) = (range.start(frame.now), range.buckets * range.bucket_ms);
     let local = start.0.saturating_add_signed(frame.zone.offset_ms(start));
     let first = local.next_multiple_of(range.tick_ms) - local;

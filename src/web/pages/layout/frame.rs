@@ -17,7 +17,7 @@ use crate::web::request::Call;
 use crate::wire::message::{Code, Refusal};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Frame {
+pub(crate) struct PageContext {
     pub(crate) tab: Tab,
     /// The relative path to the site's root, which works under any proxy prefix.
     pub(crate) root_path: String,
@@ -45,7 +45,7 @@ pub(crate) struct Frame {
     pub(super) pass: Arc<Pass>,
 }
 
-impl Frame {
+impl PageContext {
     pub(crate) fn new(call: &Call) -> Self {
         let is_kept = |pair: &&str| {
             !matches!(pair.split('=').next().unwrap_or_default(), "" | "at" | "part" | "time")

@@ -6,7 +6,7 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::queue::machine::Machine;
 use crate::types::Index;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::number;
 use crate::web::request::Call;
 use crate::web::response::see_other;
@@ -20,7 +20,7 @@ pub(super) async fn index_bounds(call: &Call) -> Result<(Index, Index), Refusal>
 
 /// Redirects to the requested page at the last log entry that is no later than `time`.
 pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response, Refusal> {
-    let frame = Frame::new(call);
+    let frame = PageContext::new(call);
     let time = frame.zone.parse_past(time.trim()).map_err(Refusal::invalid)?;
     let time_at =
         |index| replica_queries::queue(&call.ctx, Consistency::AtIndex(index), Machine::now);
@@ -45,7 +45,7 @@ pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response
 }
 
 /// Renders the menu in the header of a live page.
-pub(super) fn menu(frame: &Frame) -> Markup {
+pub(super) fn history_menu(frame: &PageContext) -> Markup {
     html! {
         details #past .menu {
             summary .button { "Look back" }
@@ -55,7 +55,7 @@ pub(super) fn menu(frame: &Frame) -> Markup {
 }
 
 /// Renders the bar at the top of a historical page.
-pub(super) fn bar(frame: &Frame, at: Index) -> Markup {
+pub(super) fn history_banner(frame: &PageContext, at: Index) -> Markup {
     let (earlier, later) = (at.prev().max(frame.earliest_index), at.next().min(frame.applied));
     html! {
         section #past .past-bar aria-label="Look back" {
@@ -73,7 +73,7 @@ pub(super) fn bar(frame: &Frame, at: Index) -> Markup {
     }
 }
 
-fn controls(frame: &Frame) -> Markup {
+fn controls(frame: &PageContext) -> Markup {
     let shown = frame.at.unwrap_or(frame.applied);
     let query = html! {
         @for (name, value) in form_urlencoded::parse(frame.query.as_bytes()) {

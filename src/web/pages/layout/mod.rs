@@ -9,7 +9,7 @@ mod zone;
 use hyper::StatusCode;
 use maud::{Markup, html};
 
-pub(crate) use self::frame::Frame;
+pub(crate) use self::frame::PageContext;
 pub(crate) use self::look_back::redirect_to_time;
 pub(crate) use self::shell::{Tab, respond};
 pub(crate) use self::warning::Warning;
@@ -59,12 +59,12 @@ impl Content {
 pub(crate) async fn render_page(
     call: Call,
     tab: Tab,
-    render: impl FnOnce(&PageState<'_>, &Frame) -> Result<Content, Refusal> + Send + 'static,
+    render: impl FnOnce(&PageState<'_>, &PageContext) -> Result<Content, Refusal> + Send + 'static,
 ) -> Result<Response, Refusal> {
     render_page_boxed(call, tab, Box::new(render)).await
 }
 
-type Render = Box<dyn FnOnce(&PageState<'_>, &Frame) -> Result<Content, Refusal> + Send>;
+type Render = Box<dyn FnOnce(&PageState<'_>, &PageContext) -> Result<Content, Refusal> + Send>;
 
 /// The body of [`render_page`], which would otherwise be compiled once for each page.
 async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<Response, Refusal> {
@@ -72,11 +72,11 @@ async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<R
     // The script adds this parameter to bypass proxy caches.
     let _part = call.query.text("part")?;
     call.query.end()?;
-    let frame = Frame { tab, at, ..Frame::new(&call) };
+    let frame = PageContext { tab, at, ..PageContext::new(&call) };
     let finish = move |seen: &PageState<'_>, now, (applied, earliest_index): (Index, Index)| {
         let failed = seen.machine.counts().failed;
         let calendar = seen.machine.calendar().clone();
-        let frame = Frame { now, calendar, applied, earliest_index, failed, ..frame };
+        let frame = PageContext { now, calendar, applied, earliest_index, failed, ..frame };
         render(seen, &frame).map_or_else(
             // The job or cron may exist at another index, so the page keeps following the log.
             |refusal| {
@@ -109,20 +109,20 @@ async fn render_page_boxed(mut call: Call, tab: Tab, render: Render) -> Result<R
     .await
 }
 
-pub(crate) fn error_page(frame: &Frame, refusal: &Refusal) -> Response {
+pub(crate) fn error_page(frame: &PageContext, refusal: &Refusal) -> Response {
     error_page_with_remedy(frame, refusal, &html! {})
 }
 
 /// Renders an error page. `remedy` offers the user a way to recover.
 pub(crate) fn error_page_with_remedy(
-    frame: &Frame,
+    frame: &PageContext,
     refusal: &Refusal,
     remedy: &Markup,
 ) -> Response {
     respond(frame, &error(frame, refusal, remedy), response::status(refusal))
 }
 
-fn error(frame: &Frame, refusal: &Refusal, remedy: &Markup) -> Content {
+fn error(frame: &PageContext, refusal: &Refusal, remedy: &Markup) -> Content {
     let title = match refusal.code {
         Code::NotFound if frame.at.is_some() => "Not found at this time",
         Code::NotFound => "Not found",

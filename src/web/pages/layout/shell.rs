@@ -8,7 +8,7 @@ use crate::jobs::access::Role;
 use crate::net::http::messages::Response;
 use crate::types::NodeId;
 use crate::web::pages::assets;
-use crate::web::pages::layout::{Content, Frame, look_back};
+use crate::web::pages::layout::{Content, PageContext, look_back};
 use crate::web::pages::widgets::display::number;
 use crate::web::response;
 
@@ -42,7 +42,7 @@ const TABS: [(Tab, &str, &str, &str); 10] = [
 ];
 
 /// Wraps a page's content in the layout.
-pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> Response {
+pub(crate) fn respond(frame: &PageContext, content: &Content, status: StatusCode) -> Response {
     let files = format!("{}ui/{}", frame.root_path, assets::hash());
     let is_updated = content.follows_log && frame.is_live();
     let addresses: Vec<&str> = frame.nodes.iter().map(|(_, address)| address.as_str()).collect();
@@ -66,7 +66,7 @@ pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> R
                     (navigation(frame, is_updated))
                     p #warning role="alert" { (warning.unwrap_or_default()) }
                 }
-                @if let Some(at) = frame.at { (look_back::bar(frame, at)) }
+                @if let Some(at) = frame.at { (look_back::history_banner(frame, at)) }
                 main #main tabindex="-1" { (content.body) }
                 (footer(frame))
                 div .toasts { div #held role="status" {} div #toast role="status" {} }
@@ -83,7 +83,7 @@ pub(crate) fn respond(frame: &Frame, content: &Content, status: StatusCode) -> R
     answer
 }
 
-fn navigation(frame: &Frame, is_updated: bool) -> Markup {
+fn navigation(frame: &PageContext, is_updated: bool) -> Markup {
     html! {
         div .bar {
             a .brand href={ (frame.root_path) "./" } { "raftq" }
@@ -104,14 +104,14 @@ fn navigation(frame: &Frame, is_updated: bool) -> Markup {
                     placeholder="Search id, text, error" autocomplete="off";
             }
             @if is_updated {
-                (look_back::menu(frame))
+                (look_back::history_menu(frame))
                 button #state .script type="button" title="Pause or resume live updates" { "Live" }
             }
         }
     }
 }
 
-fn footer(frame: &Frame) -> Markup {
+fn footer(frame: &PageContext) -> Markup {
     html! {
         footer {
             span { "raftq " (env!("CARGO_PKG_VERSION")) }

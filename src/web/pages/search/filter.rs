@@ -10,7 +10,7 @@ use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::web::api;
 use crate::web::pages::layout::Zone;
-use crate::web::pages::search::scan::{Budget, Found, find, scan};
+use crate::web::pages::search::scan::{Budget, ScanResult, find, scan};
 use crate::web::pages::search::text::SearchText;
 use crate::web::pages::search::{Count, State, failure};
 use crate::web::query::Query;
@@ -24,9 +24,9 @@ pub(crate) const FILTER_NAMES: [&str; 13] = [
 
 /// Query parameters as the user typed them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Terms(Vec<(&'static str, String)>);
+pub(crate) struct QueryParams(Vec<(&'static str, String)>);
 
-impl Terms {
+impl QueryParams {
     /// Copies parameters from a query, without consuming them.
     pub(crate) fn copy_from_query(query: &Query, names: &[&'static str]) -> Self {
         let mut query = query.clone();
@@ -75,7 +75,7 @@ pub(crate) struct JobFilter {
     /// The part that the state machine evaluates.
     pub(crate) base: Filter,
     pub(crate) state: Option<State>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: QueryParams,
     text: Option<SearchText>,
     /// See [`failure::failure_grouping_key`].
     cause: Option<String>,
@@ -89,7 +89,7 @@ impl From<Filter> for JobFilter {
 
 impl JobFilter {
     pub(crate) fn parse(query: &mut Query, zone: &Zone) -> Result<Self, Refusal> {
-        let terms = Terms::copy_from_query(query, &FILTER_NAMES);
+        let terms = QueryParams::copy_from_query(query, &FILTER_NAMES);
         let state = query.by("status", parse_state)?;
         let status = state.map(|state| state.map_or(Status::Pending, State::status));
         let text = query
@@ -113,7 +113,7 @@ impl JobFilter {
     }
 
     /// Returns the terms with absolute times, because `10m` will mean another time later.
-    pub(crate) fn terms_with_absolute_times(&self) -> Terms {
+    pub(crate) fn terms_with_absolute_times(&self) -> QueryParams {
         let mut terms = self.terms.clone();
         for (name, time) in [("since", self.base.since), ("until", self.base.until)] {
             if let Some(time) = time {
@@ -124,7 +124,7 @@ impl JobFilter {
     }
 
     /// Returns one page of jobs. `total` is the number of matching jobs, if it is known.
-    pub(crate) fn page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> Found<'a> {
+    pub(crate) fn page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> ScanResult<'a> {
         find(machine, &self.base, Budget::PAGE, total, |job| self.matches(job))
     }
 
@@ -135,7 +135,7 @@ impl JobFilter {
         limit: usize,
         budget: Budget,
         eligible: impl Fn(&Job) -> bool,
-    ) -> Found<'a> {
+    ) -> ScanResult<'a> {
         let base = Filter { limit, by_submission: false, ..self.base.clone() };
         find(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
     }

@@ -10,8 +10,8 @@ mod state;
 mod text;
 
 pub(crate) use self::failing_cron::CronFailure;
-pub(crate) use self::filter::{FILTER_NAMES, JobFilter, Terms};
+pub(crate) use self::filter::{FILTER_NAMES, JobFilter, QueryParams};
 pub(crate) use self::outline::{Node, outline, urgency};
-pub(crate) use self::scan::{Budget, Found, find_related};
-pub(crate) use self::stalled::{Stalled, is_blocked_by_failed_input};
+pub(crate) use self::scan::{Budget, ScanResult, find_related};
+pub(crate) use self::stalled::{StalledJobs, is_blocked_by_failed_input};
 pub(crate) use self::state::{Count, State, StateCounts, find_queue, ready_since};

@@ -48,7 +48,7 @@ impl Budget {
 
 /// The result of a search.
 #[derive(Debug, Default)]
-pub(crate) struct Found<'a> {
+pub(crate) struct ScanResult<'a> {
     pub(crate) jobs: Vec<&'a Job>,
     /// The cursor from which to continue, or `None` at the end.
     pub(crate) next: Option<JobId>,
@@ -92,8 +92,8 @@ pub(super) fn find<'a>(
     budget: Budget,
     total: Option<u64>,
     matches: impl Fn(&Job) -> bool,
-) -> Found<'a> {
-    let mut found = Found::default();
+) -> ScanResult<'a> {
+    let mut found = ScanResult::default();
     if total == Some(0) {
         return found;
     }
@@ -109,7 +109,7 @@ pub(super) fn find<'a>(
         let is_last = total == Some(found.jobs.len() as u64);
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    Found { next: found.next.or(rest), is_partial: rest.is_some(), ..found }
+    ScanResult { next: found.next.or(rest), is_partial: rest.is_some(), ..found }
 }
 
 /// Finds up to `limit` jobs that refer to job `id`. Such jobs are usually submitted soon after it,
@@ -119,7 +119,7 @@ pub(crate) fn find_related(
     id: JobId,
     limit: usize,
     matches: impl Fn(&Job) -> bool,
-) -> Found<'_> {
+) -> ScanResult<'_> {
     let later = Filter { after: Some(id), limit, ..Filter::default() };
     let mut found = find(machine, &later, Budget::RELATED, None, &matches);
     let count = found.jobs.len();

@@ -21,7 +21,7 @@ const EXAMINED_MIN: u64 = 1000;
 pub(crate) type Tally<'a> = (u64, &'a Job);
 
 #[derive(Default)]
-pub(crate) struct Stalled<'a> {
+pub(crate) struct StalledJobs<'a> {
     /// The jobs that workers keep declining, by task.
     pub(crate) declined: BTreeMap<&'a str, Tally<'a>>,
     /// See [`is_blocked_by_failed_input`].
@@ -30,7 +30,7 @@ pub(crate) struct Stalled<'a> {
     pub(crate) is_partial: bool,
 }
 
-impl<'a> Stalled<'a> {
+impl<'a> StalledJobs<'a> {
     pub(crate) fn find(machine: &'a Machine) -> Self {
         let (mut found, mut held) = (Self::default(), machine.counts().held);
         let mut wanted = machine.count(Status::Pending, None).min(EXAMINED_MIN);

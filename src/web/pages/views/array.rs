@@ -12,12 +12,12 @@ use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::queue::job::Job;
 use crate::web::pages::actions::{DEPENDENTS, Operation};
-use crate::web::pages::layout::{Content, Frame, PageState};
+use crate::web::pages::layout::{Content, PageContext, PageState};
 use crate::web::pages::search::failure::{self, GROUPED_MAX};
-use crate::web::pages::search::{State, Terms};
+use crate::web::pages::search::{QueryParams, State};
 use crate::web::pages::views::{job_edit, job_relations, wait_reasons};
 use crate::web::pages::widgets::buttons::{confirm_button, primary_button};
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{badge, format_count, number, short_id};
 use crate::web::pages::widgets::links::{
     breadcrumb, job_url, list_url, to_batch, to_owner, to_queue, workflow_url,
@@ -34,7 +34,7 @@ const INDEXES_MAX: usize = 50;
 /// Returns `None` if the job is not an array.
 pub(super) fn content(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     job: &Job,
     reveals_env: bool,
 ) -> Option<Content> {
@@ -65,7 +65,7 @@ pub(super) fn content(
                 (options::section(frame, &shared_element_options(example), &path, reveals_env))
             }
         }
-        (Equivalent::new(&format!("show {}", job.id), &path).render(frame))
+        (CliAndCurl::new(&format!("show {}", job.id), &path).render(frame))
     };
     Some(Content::live(format!("Array {}", body::job_preview(job)), page))
 }
@@ -77,7 +77,7 @@ fn shared_element_options(element: &Job) -> Options {
     Options { meta, ..options.clone() }
 }
 
-fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, members: &Members) -> Markup {
+fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, members: &Members) -> Markup {
     let (id, state) = (job.id.to_string(), State::from_job(job));
     let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
     let label = match seen.machine.failed_because_of(&[job]).len() as u64 {
@@ -105,7 +105,12 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, members: &Members) ->
 }
 
 /// Lists the failed indexes by error, starting with the most common error.
-fn failed_indexes(seen: &PageState<'_>, frame: &Frame, array: &Job, members: &Members) -> Markup {
+fn failed_indexes(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    array: &Job,
+    members: &Members,
+) -> Markup {
     let mut by_error = BTreeMap::<String, Vec<&Job>>::new();
     for element in seen.machine.elements_in(array, Status::Failed).take(GROUPED_MAX) {
         by_error.entry(failure::summary(element).unwrap_or_default()).or_default().push(element);
@@ -116,7 +121,7 @@ fn failed_indexes(seen: &PageState<'_>, frame: &Frame, array: &Job, members: &Me
     });
     groups.truncate(ERRORS_MAX);
     let listed: usize = groups.iter().map(|(_, jobs)| jobs.len().min(INDEXES_MAX)).sum();
-    let terms = Terms::default().with("batch", array.id).with("status", "failed");
+    let terms = QueryParams::default().with("batch", array.id).with("status", "failed");
     html! {
         @if !groups.is_empty() {
             section #failed {
@@ -136,7 +141,7 @@ fn failed_indexes(seen: &PageState<'_>, frame: &Frame, array: &Job, members: &Me
     }
 }
 
-fn failure_row(frame: &Frame, error: &str, elements: &[&Job]) -> Markup {
+fn failure_row(frame: &PageContext, error: &str, elements: &[&Job]) -> Markup {
     html! {
         tr {
             td .end .error .fit data-label="elements" { strong { (number(elements.len() as u64)) } }
@@ -153,7 +158,7 @@ fn failure_row(frame: &Frame, error: &str, elements: &[&Job]) -> Markup {
     }
 }
 
-fn details(frame: &Frame, job: &Job, size: u64) -> Markup {
+fn details(frame: &PageContext, job: &Job, size: u64) -> Markup {
     html! {
         section #details .card {
             div .title {

@@ -9,10 +9,10 @@ use crate::net::http;
 use crate::net::http::messages::Response;
 use crate::net::shared::Led;
 use crate::types::NodeId;
-use crate::web::pages::layout::{Content, Frame, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::views::{certificates, health};
 use crate::web::pages::widgets::buttons::button;
-use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{
     badge, capitalize, format_age, format_size, hidden_heading, number,
 };
@@ -66,7 +66,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
     render_page(call, Tab::Cluster, move |_, frame| {
         let mut findings = health::node_findings(&of_nodes);
         findings.extend(expiring);
-        let equivalent = Equivalent::new("cluster status", "cluster");
+        let equivalent = CliAndCurl::new("cluster status", "cluster");
         let body = html! {
             div .title { h1 { "Cluster" } }
             @if !frame.is_live() {
@@ -77,14 +77,19 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
             (health::list(&findings))
             (nodes(frame, &status, &metrics, served_by))
             div .columns { div { (leader_history(frame, &leaders)) } div { (details(&status)) } }
-            (Equivalent { historical: Historical::Neither, ..equivalent }.render(frame))
+            (CliAndCurl { historical: PastReads::Neither, ..equivalent }.render(frame))
         };
         Ok(Content::live("Cluster", body))
     })
     .await
 }
 
-fn nodes(frame: &Frame, status: &ClusterStatus, metrics: &[NodeMetrics], own: NodeId) -> Markup {
+fn nodes(
+    frame: &PageContext,
+    status: &ClusterStatus,
+    metrics: &[NodeMetrics],
+    own: NodeId,
+) -> Markup {
     html! {
         div #nodes .table { table .cards {
             thead { tr {
@@ -104,7 +109,7 @@ fn nodes(frame: &Frame, status: &ClusterStatus, metrics: &[NodeMetrics], own: No
 }
 
 fn row(
-    frame: &Frame,
+    frame: &PageContext,
     status: &ClusterStatus,
     node: &NodeStatus,
     metrics: NodeMetrics,
@@ -166,7 +171,7 @@ fn details(status: &ClusterStatus) -> Markup {
 }
 
 /// Renders the leadership history, as this node saw it.
-fn leader_history(frame: &Frame, leaders: &[Led]) -> Markup {
+fn leader_history(frame: &PageContext, leaders: &[Led]) -> Markup {
     let ends = [clock::wall()].into_iter().chain(leaders.iter().map(|led| led.at));
     html! {
         section {

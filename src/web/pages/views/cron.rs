@@ -10,8 +10,8 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::queue::query::list::Filter;
 use crate::types::CronName;
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::{CronFailure, JobFilter, Terms};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
+use crate::web::pages::search::{CronFailure, JobFilter, QueryParams};
 use crate::web::pages::views::crons::{alerts, run_and_pause_buttons};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::display::{badge, capitalize, number};
@@ -76,7 +76,7 @@ pub(super) fn missed_run_policy_label(missed: Missed) -> &'static str {
     }
 }
 
-fn problems(frame: &Frame, cron: &Cron) -> Markup {
+fn problems(frame: &PageContext, cron: &Cron) -> Markup {
     let losses = cron.view(false).losses(|at| frame.zone.format_clock(at));
     html! {
         @if let Some(error) = cron.last_error.as_deref() {
@@ -89,7 +89,7 @@ fn problems(frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn last_failure(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+fn last_failure(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) -> Markup {
     let Some(failing) = CronFailure::from_cron(seen.machine, cron) else { return html! {} };
     html! {
         section #error .failure {
@@ -105,7 +105,7 @@ fn last_failure(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn runs(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+fn runs(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) -> Markup {
     let name = &cron.new.name;
     let base =
         Filter { cron: Some(name.clone()), newest: true, limit: RUNS_SHOWN, ..Filter::default() };
@@ -118,7 +118,7 @@ fn runs(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
         section #runs {
             div .title {
                 h2 { "Recent runs" }
-                a .actions href=(list_url(frame, &Terms::default().with("cron", name))) {
+                a .actions href=(list_url(frame, &QueryParams::default().with("cron", name))) {
                     "All runs"
                 }
             }
@@ -129,7 +129,7 @@ fn runs(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn schedule_details(frame: &Frame, cron: &Cron) -> Markup {
+fn schedule_details(frame: &PageContext, cron: &Cron) -> Markup {
     let slots = schedule::slots(&cron.new.spec, &cron.new.tz, cron.next_ms);
     html! {
         section #schedule .card {

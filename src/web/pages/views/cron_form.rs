@@ -8,7 +8,7 @@ use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
-use crate::web::pages::layout::{Content, Frame, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::views::cron::{find, missed_run_policy_label};
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, cron_path};
@@ -24,7 +24,7 @@ pub(crate) async fn page(call: Call, name: Option<CronName>) -> Result<Response,
     .await
 }
 
-fn content(frame: &Frame, existing: Option<&Cron>) -> Content {
+fn content(frame: &PageContext, existing: Option<&Cron>) -> Content {
     let cron = existing.map(|cron| &*cron.new);
     let template = cron.map(|cron| Template {
         queue: &cron.queue,

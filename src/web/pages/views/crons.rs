@@ -6,11 +6,11 @@ use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::{CronName, JobId};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::{CronFailure, failure};
 use crate::web::pages::widgets::body::{body_preview, task_name};
 use crate::web::pages::widgets::buttons::button;
-use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{badge, capitalize, hidden_heading, number};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
 use crate::web::pages::widgets::states::job_badge;
@@ -28,11 +28,11 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-fn body(seen: &PageState<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
+fn body(seen: &PageState<'_>, frame: &PageContext, after: Option<&CronName>) -> Markup {
     let mut rest = seen.machine.crons().after(after);
     let crons: Vec<_> = rest.by_ref().take(PAGE_SIZE).collect();
     let last = crons.last().map(|cron| &cron.new.name).filter(|_| rest.next().is_some());
-    let equivalent = Equivalent::new("cron list", "crons");
+    let equivalent = CliAndCurl::new("cron list", "crons");
     html! {
         div .title {
             h1 { "Crons" }
@@ -51,11 +51,11 @@ fn body(seen: &PageState<'_>, frame: &Frame, after: Option<&CronName>) -> Markup
         @if let Some(last) = last { div .paging {
             a .button href=(frame.link(&format!("crons?after={last}"))) { "Next \u{2192}" }
         } }
-        (Equivalent { historical: Historical::ApiOnly, ..equivalent }.render(frame))
+        (CliAndCurl { historical: PastReads::ApiOnly, ..equivalent }.render(frame))
     }
 }
 
-fn row(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+fn row(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) -> Markup {
     let failing = CronFailure::from_cron(seen.machine, cron);
     let task = cron.new.options.as_deref().and_then(task_name);
     html! {
@@ -90,7 +90,7 @@ fn row(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
-fn last_run(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
+fn last_run(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) -> Markup {
     let losses = cron.view(false).losses(|at| frame.zone.format_clock(at));
     html! {
         @if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
@@ -118,7 +118,7 @@ fn last_run(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Markup {
 
 /// Describes a stall and a failed on-failure command. Each text continues a sentence whose subject
 /// is the cron.
-pub(super) fn alerts(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Vec<Markup> {
+pub(super) fn alerts(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) -> Vec<Markup> {
     let link = |id: JobId| {
         html! {
             @if seen.machine.job(id).is_some() { " " a href=(job_url(frame, id)) { "View job" } }
@@ -139,7 +139,7 @@ pub(super) fn alerts(seen: &PageState<'_>, frame: &Frame, cron: &Cron) -> Vec<Ma
     stall.into_iter().chain(command).collect()
 }
 
-pub(super) fn run_and_pause_buttons(frame: &Frame, cron: &Cron) -> Markup {
+pub(super) fn run_and_pause_buttons(frame: &PageContext, cron: &Cron) -> Markup {
     let target = [("cron", cron.new.name.as_str())];
     html! {
         (button(frame, "Run now", "trigger", &target))

@@ -5,12 +5,12 @@ use maud::{Markup, html};
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
 use crate::types::QueueName;
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::Terms;
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
+use crate::web::pages::search::QueryParams;
 use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
 use crate::web::pages::widgets::body::task_name;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{format_job_count, hidden_heading, number};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::{list_url, status_url, to_queue, workflow_url};
@@ -27,10 +27,10 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
         .await
 }
 
-fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
+fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let total = seen.machine.counts().failed;
     let recent: Vec<&Job> = seen.machine.failures().take(RECENT_SHOWN).map(|job| &**job).collect();
-    let terms = Terms::default().with("status", "failed");
+    let terms = QueryParams::default().with("status", "failed");
     html! {
         div .title { h1 { "Failed" } span .dim { (format_job_count(total)) } }
         @if total == 0 { p .empty { "No failed jobs." } } @else {
@@ -43,12 +43,16 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
                 (job_table::table(frame, &recent))
             }
         }
-        (Equivalent { terms, ..Equivalent::newest_jobs() }.render(frame))
+        (CliAndCurl { terms, ..CliAndCurl::newest_jobs() }.render(frame))
     }
 }
 
 /// Renders the groups of similar failures, in one queue or in all.
-pub(super) fn by_cause(seen: &PageState<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
+pub(super) fn by_cause(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+    queue: Option<&QueueName>,
+) -> Markup {
     let newest = seen.machine.failures().take(GROUPED_MAX).map(|job| &**job);
     let groups = failure::group_failures_by_cause(
         newest.filter(|job| queue.is_none_or(|it| job.queue == *it)),
@@ -81,10 +85,10 @@ pub(super) fn by_cause(seen: &PageState<'_>, frame: &Frame, queue: Option<&Queue
 }
 
 /// Unless the groups are complete, a retry may include older jobs than those counted.
-fn row(seen: &PageState<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
+fn row(seen: &PageState<'_>, frame: &PageContext, group: &Group<'_>, is_complete: bool) -> Markup {
     let Group { cause, jobs, newest } = group;
     let changeable = jobs.iter().filter(|job| frame.may_change(job)).count() as u64;
-    let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
+    let terms = QueryParams::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
     let label = if is_complete {
         format!("Retry {}", format_job_count(changeable))

@@ -5,8 +5,8 @@ use maud::{Markup, html};
 use crate::format::lease::detached_counts;
 use crate::jobs::reason::JobReason;
 use crate::types::{JobId, Millis, QueueName};
-use crate::web::pages::layout::{Frame, PageState};
-use crate::web::pages::search::{CronFailure, Stalled, failure};
+use crate::web::pages::layout::{PageContext, PageState};
+use crate::web::pages::search::{CronFailure, StalledJobs, failure};
 use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::body::task_name;
@@ -74,7 +74,10 @@ pub(super) fn node_findings(findings: &[health::Finding]) -> Vec<Finding> {
 }
 
 /// Returns the problems of queues, jobs and crons.
-pub(super) fn queue_job_and_cron_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
+pub(super) fn queue_job_and_cron_findings(
+    seen: &PageState<'_>,
+    frame: &PageContext,
+) -> Vec<Finding> {
     let mut found = cron_findings(seen, frame);
     found.extend(unreachable_worker_findings(seen, frame));
     let mut queues = seen.machine.queues();
@@ -105,7 +108,7 @@ pub(super) fn queue_job_and_cron_findings(seen: &PageState<'_>, frame: &Frame) -
 /// Reports the workers that are out of contact while their attempts' leases last.
 fn unreachable_worker_findings(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
 ) -> impl Iterator<Item = Finding> {
     detached_counts(seen.machine.lease_views()).into_iter().map(|(worker, attempts)| {
         warning(html! {
@@ -123,7 +126,7 @@ fn unreachable_worker_findings(
 /// Reports a queue whose first job cannot run on any live worker.
 pub(super) fn stuck_queue_finding(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     queue: &QueueName,
 ) -> Option<Finding> {
     // An older job that waits for its group must not hide a ready job that is stuck.
@@ -134,7 +137,7 @@ pub(super) fn stuck_queue_finding(
 
 fn stuck_job_finding(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     queue: &QueueName,
     id: JobId,
 ) -> Option<Finding> {
@@ -158,7 +161,7 @@ fn stuck_job_finding(
 }
 
 /// Reports a job that is too large for every live worker, even if other jobs are ahead of it.
-fn oversized_job_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
+fn oversized_job_finding(seen: &PageState<'_>, frame: &PageContext) -> Option<Finding> {
     let (job, why) = seen.machine.first_unschedulable()?;
     // A job without any worker is reported with its queue.
     if stuck_job_finding(seen, frame, &job.queue, job.id).is_some()
@@ -176,8 +179,8 @@ fn oversized_job_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding>
 }
 
 /// Reports the pending jobs that no worker's code can run, and those that wait for a failed job.
-fn stalled_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
-    let Stalled { declined, blocked, is_partial } = Stalled::find(seen.machine);
+fn stalled_findings(seen: &PageState<'_>, frame: &PageContext) -> Vec<Finding> {
+    let StalledJobs { declined, blocked, is_partial } = StalledJobs::find(seen.machine);
     let amount =
         |count| format!("{}{}", if is_partial { "at least " } else { "" }, format_job_count(count));
     let declined = declined.into_iter().map(|(task, (count, job))| {
@@ -203,7 +206,7 @@ fn stalled_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
     declined.chain(blocked).collect()
 }
 
-fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
+fn failures_finding(seen: &PageState<'_>, frame: &PageContext) -> Option<Finding> {
     let since = Millis(frame.now.0.saturating_sub(RECENT_MS));
     let newest = seen.machine.failures().take(FAILURES_MAX).map(|job| &**job);
     let groups = failure::group_failures_by_cause(
@@ -235,7 +238,7 @@ fn failures_finding(seen: &PageState<'_>, frame: &Frame) -> Option<Finding> {
     }))
 }
 
-fn cron_findings(seen: &PageState<'_>, frame: &Frame) -> Vec<Finding> {
+fn cron_findings(seen: &PageState<'_>, frame: &PageContext) -> Vec<Finding> {
     let mut found = Vec::new();
     for cron in seen.machine.crons().after(None).filter(|cron| cron.paused_ms.is_none()) {
         let name = || to_cron(frame, &cron.new.name);

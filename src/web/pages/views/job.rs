@@ -20,7 +20,7 @@ use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Index, JobId, Millis};
 use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::is_blocked_by_failed_input;
 use crate::web::pages::views::job_output::{self, LiveOutput};
 use crate::web::pages::views::{
@@ -29,7 +29,7 @@ use crate::web::pages::views::{
 use crate::web::pages::widgets::buttons::{
     button, confirm_button, primary_button, primary_confirm_button,
 };
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{capitalize, format_count, meter, number, short_id};
 use crate::web::pages::widgets::job_table::duration_ms;
 use crate::web::pages::widgets::links::{
@@ -83,7 +83,7 @@ pub(crate) async fn download_body(mut call: Call, id: JobId) -> Result<Response,
 
 fn content(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     job: &Job,
     live: Option<&LiveOutput>,
     reveals_env: bool,
@@ -140,12 +140,12 @@ fn content(
                 (options::section(frame, job.options(), &path, reveals_env))
             }
         }
-        (Equivalent::new(&format!("get {}", job.id), &path).render(frame))
+        (CliAndCurl::new(&format!("get {}", job.id), &path).render(frame))
     };
     Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
-fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
+fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, is_in_workflow: bool) -> Markup {
     let id = job.id.to_string();
     let is_offered = |operation: Operation| frame.may_change(job) && operation.applies_to_job(job);
     let may_duplicate = frame.allows(Right::Submit)
@@ -179,7 +179,7 @@ fn actions(seen: &PageState<'_>, frame: &Frame, job: &Job, is_in_workflow: bool)
 }
 
 /// Links to the job's workflow. Retrying only the job would leave the later jobs failed.
-fn workflow_link(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
+fn workflow_link(frame: &PageContext, job: &Job, is_stalled: bool) -> Markup {
     html! {
         div #workflow .card .title {
             span { "This job is part of a workflow." }
@@ -207,7 +207,7 @@ fn stale_result_notice(job: &Job) -> Markup {
 }
 
 /// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
-fn edit_cron_hint(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn edit_cron_hint(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(cron) = &job.options().cron else { return html! {} };
     let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
     html! {
@@ -224,7 +224,7 @@ fn edit_cron_hint(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Renders the attempts, if there has been more than one.
-fn attempts(frame: &Frame, job: &Job) -> Markup {
+fn attempts(frame: &PageContext, job: &Job) -> Markup {
     let view = job.view_here(true);
     let Some(first) = view.past.first() else { return html! {} };
     html! {
@@ -242,7 +242,7 @@ fn attempts(frame: &Frame, job: &Job) -> Markup {
     }
 }
 
-fn attempt(frame: &Frame, event: &Event) -> Markup {
+fn attempt(frame: &PageContext, event: &Event) -> Markup {
     let Event::Attempt { attempt, worker, started_ms, ended_ms, error, .. } = event else {
         return html! {};
     };
@@ -263,7 +263,7 @@ fn attempt(frame: &Frame, event: &Event) -> Markup {
     }
 }
 
-fn details(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn details(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let duration = duration_ms(frame, job);
     let run = job.run.as_ref().filter(|_| duration.is_some());
     let interrupted = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
@@ -328,7 +328,7 @@ fn usage_facts(seen: &PageState<'_>, job: &Job) -> Markup {
 }
 
 /// Renders the facts about a running attempt's lease.
-fn lease_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn lease_facts(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let lease = seen.machine.lease_of(job.id);
     html! {
         dt { "Lease" } dd { (format_ms(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
@@ -340,7 +340,7 @@ fn lease_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Renders the facts that say where a job belongs.
-fn origin_facts(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn origin_facts(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let options = job.options();
     html! {
         dt { "Queue" } dd { (to_queue(frame, &job.queue)) }

@@ -5,10 +5,10 @@ use maud::{Markup, html};
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::reason::roughly;
 use crate::types::JobId;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::body::payload_preview;
 
-pub(super) fn section(frame: &Frame, id: JobId, checkpoints: &[Checkpoint]) -> Markup {
+pub(super) fn section(frame: &PageContext, id: JobId, checkpoints: &[Checkpoint]) -> Markup {
     html! {
         @if !checkpoints.is_empty() { section #checkpoints {
             div .title {
@@ -30,7 +30,7 @@ pub(super) fn section(frame: &Frame, id: JobId, checkpoints: &[Checkpoint]) -> M
     }
 }
 
-fn row(frame: &Frame, saved: &Checkpoint) -> Markup {
+fn row(frame: &PageContext, saved: &Checkpoint) -> Markup {
     html! {
         tr data-key=(saved.name) {
             td .main {

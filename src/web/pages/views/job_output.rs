@@ -12,7 +12,7 @@ use crate::jobs::job::Status;
 use crate::jobs::output_layout::Stream;
 use crate::queue::job::{Job, Kind};
 use crate::types::JobId;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::display::format_size;
 use crate::web::pages::widgets::{ansi, body};
 use crate::web::request::Call;
@@ -66,7 +66,7 @@ impl LiveOutput {
 }
 
 pub(super) fn section(
-    frame: &Frame,
+    frame: &PageContext,
     job: &Job,
     live: Option<&LiveOutput>,
     is_detached: bool,
@@ -123,7 +123,7 @@ struct OutputBox<'a> {
     placeholder: &'a str,
 }
 
-fn render(frame: &Frame, job: &Job, shown: &OutputBox<'_>, is_behind: bool) -> Markup {
+fn render(frame: &PageContext, job: &Job, shown: &OutputBox<'_>, is_behind: bool) -> Markup {
     let OutputBox { title, bytes, is_cut, placeholder } = *shown;
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::queue::job::Job;
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::find_related;
 use crate::web::pages::widgets::body::describe_input;
 use crate::web::pages::widgets::display::format_count;
@@ -14,7 +14,7 @@ use crate::web::pages::widgets::links::job_url;
 const DEPENDENTS_MAX: usize = 50;
 
 /// Says where the argument of a task in a chain or fan-in comes from.
-pub(super) fn argument_source_note(frame: &Frame, job: &Job) -> Markup {
+pub(super) fn argument_source_note(frame: &PageContext, job: &Job) -> Markup {
     let url = match (job.members(), job.options().after.as_slice()) {
         (Some(_), _) => frame.link(&format!("batches/{}", job.id)),
         (None, [only]) => job_url(frame, *only),
@@ -30,7 +30,7 @@ pub(super) fn argument_source_note(frame: &Frame, job: &Job) -> Markup {
     }
 }
 
-pub(super) fn prerequisites(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn prerequisites(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let ids = &job.options().after;
     let jobs: Vec<&Job> =
         ids.in_order().filter_map(|id| seen.machine.job(id)).map(|it| &**it).collect();
@@ -51,7 +51,7 @@ pub(super) fn prerequisites(seen: &PageState<'_>, frame: &Frame, job: &Job) -> M
     }
 }
 
-pub(super) fn dependents(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn dependents(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let waits_for_job = |other: &Job| other.options().after.contains(job.id);
     let found = find_related(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
     html! {

@@ -5,10 +5,10 @@ use maud::{Markup, html};
 use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::actions::SEND_SIGNAL;
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
 
-pub(super) fn open_wait(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn open_wait(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(wait) = seen.machine.open_wait(job) else { return html! {} };
     let is_task = job.kind == Kind::Payload && task_name(job.options()).is_some();
     let hint = if is_task { r#"JSON, such as true or "yes""# } else { "Value" };
@@ -37,7 +37,7 @@ pub(super) fn open_wait(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Marku
     }
 }
 
-pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let signals = seen.machine.signals_of(job);
     html! {
         @if !signals.is_empty() { section #signals {
@@ -52,7 +52,7 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup 
     }
 }
 
-fn row(frame: &Frame, job: &Job, signal: &Signal) -> Markup {
+fn row(frame: &PageContext, job: &Job, signal: &Signal) -> Markup {
     let status = match (signal.state, signal.sleep) {
         (SignalState::Unread, _) => "Unread",
         (SignalState::Open, _) if job.status.is_final() => "Unfinished",

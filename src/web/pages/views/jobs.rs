@@ -8,11 +8,13 @@ use crate::net::replica_queries;
 use crate::types::JobId;
 use crate::web::pages::actions::{Operation, required_right};
 use crate::web::pages::layout::{
-    Content, Frame, PageState, Tab, error_page_with_remedy, render_page,
+    Content, PageContext, PageState, Tab, error_page_with_remedy, render_page,
 };
-use crate::web::pages::search::{Count, FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
+use crate::web::pages::search::{
+    Count, FILTER_NAMES, JobFilter, QueryParams, ScanResult, State, StateCounts,
+};
 use crate::web::pages::widgets::body::TASK;
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::links::list_url;
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
@@ -35,7 +37,8 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     if let Some(text) = call.query.text("find")? {
         return redirect_search(&mut call, text.trim()).await;
     }
-    let (frame, terms) = (Frame::new(&call), Terms::copy_from_query(&call.query, &FILTER_NAMES));
+    let (frame, terms) =
+        (PageContext::new(&call), QueryParams::copy_from_query(&call.query, &FILTER_NAMES));
     match JobFilter::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
             render_page(call, Tab::Jobs, move |seen, frame| {
@@ -60,15 +63,15 @@ async fn redirect_search(call: &mut Call, typed: &str) -> Result<Response, Refus
     let (first, last) = (first.to_owned(), last.to_owned());
     let found = replica_queries::look(&call.ctx, move |look| look.machine.find_id(&first, &last));
     let (path, terms) = match typed.parse::<JobId>().ok().or(found.await?) {
-        Some(id) => (format!("jobs/{id}"), Terms::default()),
+        Some(id) => (format!("jobs/{id}"), QueryParams::default()),
         None => ("jobs".into(), search_terms(typed)),
     };
     let terms = call.query.text("at")?.map(|at| terms.with("at", at)).unwrap_or(terms);
     Ok(see_other(&format!("{path}?{}", terms.query())))
 }
 
-fn search_terms(typed: &str) -> Terms {
-    let (mut terms, mut text) = (Terms::default(), Vec::new());
+fn search_terms(typed: &str) -> QueryParams {
+    let (mut terms, mut text) = (QueryParams::default(), Vec::new());
     let mut rest = typed.trim_start();
     while !rest.is_empty() {
         let (name, value, after) = split_leading_filter_term(rest).unwrap_or_else(|| {
@@ -98,7 +101,7 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
+fn content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Content {
     let queue = filter.base.queue.as_ref();
     let counts = filter.has_only_status_and_queue().then(|| StateCounts::new(seen.machine, queue));
     let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
@@ -146,7 +149,7 @@ fn content(seen: &PageState<'_>, frame: &Frame, filter: &JobFilter) -> Content {
     Content::live(title, body)
 }
 
-fn tabs(frame: &Frame, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
+fn tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
     html! {
         nav #states .tabs aria-label="Job status" {
             a href=(list_url(frame, &filter.terms.without("status")))
@@ -165,7 +168,7 @@ fn tabs(frame: &Frame, filter: &JobFilter, all: Count, by_state: &[Count]) -> Ma
     }
 }
 
-fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
+fn filter_form(frame: &PageContext, terms: &QueryParams, has_error: bool) -> Markup {
     // An invalid value must be editable, even if its filter usually has no field.
     let other_type = if has_error { "text" } else { "hidden" };
     // The metadata field adds an entry to those that the filter already has.
@@ -200,7 +203,7 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
 }
 
 /// Renders the active filters that no tab shows, each as a link that removes it.
-fn filter_chips(frame: &Frame, filter: &JobFilter) -> Markup {
+fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
     let shown =
         filter.terms.pairs().filter(|(name, _)| *name != "status" || filter.state.is_none());
     let time = |name: &str| match name {
@@ -223,7 +226,7 @@ fn filter_chips(frame: &Frame, filter: &JobFilter) -> Markup {
     }
 }
 
-fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
+fn list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
     if found.jobs.is_empty() {
         return html! { p .empty {
             @if found.is_partial { "No matching jobs so far." }
@@ -256,7 +259,7 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
 }
 
 /// Renders the actions for the selected jobs, and for all jobs that match at this log index.
-fn bulk_actions(frame: &Frame, filter: &JobFilter, operations: &[Operation]) -> Markup {
+fn bulk_actions(frame: &PageContext, filter: &JobFilter, operations: &[Operation]) -> Markup {
     let button = |name: &str, operation: Operation| {
         html! {
             button .small .danger[operation.is_destructive()] name=(name)
@@ -288,7 +291,7 @@ fn bulk_actions(frame: &Frame, filter: &JobFilter, operations: &[Operation]) -> 
     }
 }
 
-fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
+fn paging(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
     let (cursor, label) = if filter.base.newest { ("before", "Older") } else { ("after", "Newer") };
     html! {
         div #paging .paging {
@@ -307,7 +310,7 @@ fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
     }
 }
 
-fn equivalent_commands(frame: &Frame, filter: &JobFilter) -> Markup {
+fn equivalent_commands(frame: &PageContext, filter: &JobFilter) -> Markup {
     let mut terms = filter.terms_with_absolute_times().without("cause");
     if let Some(status) = filter.base.status {
         terms = terms.with("status", status.as_str());
@@ -324,8 +327,8 @@ fn equivalent_commands(frame: &Frame, filter: &JobFilter) -> Markup {
     let note = (!differences.is_empty())
         .then(|| format!("Unlike this page, these commands {}.", differences.join(", and ")));
     let plain =
-        if has("batch") { Equivalent::new("list", "jobs") } else { Equivalent::newest_jobs() };
-    Equivalent { terms, note, ..plain }.render(frame)
+        if has("batch") { CliAndCurl::new("list", "jobs") } else { CliAndCurl::newest_jobs() };
+    CliAndCurl { terms, note, ..plain }.render(frame)
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::phrases::EXITED_WITH;
 use crate::types::{Index, JobId, QueueName};
-use crate::web::pages::layout::{Content, Frame, Tab, error_page_with_remedy, render_page};
-use crate::web::pages::search::Terms;
-use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::layout::{Content, PageContext, Tab, error_page_with_remedy, render_page};
+use crate::web::pages::search::QueryParams;
+use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{badge, capitalize};
 use crate::web::pages::widgets::links::{to_job, to_queue, to_worker};
 use crate::web::request::{Call, applied};
@@ -31,7 +31,7 @@ const SHOWN_MAX: usize = 5000;
 /// Maximum requests to the Raft thread per read.
 const REQUESTS_MAX: usize = 500;
 
-struct List {
+struct EventPage {
     events: VecDeque<Event>,
     /// The start of the list, and the position to continue from.
     from: Position,
@@ -44,18 +44,18 @@ struct List {
 
 /// Which events to keep when there are too many.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keep {
+enum KeepPolicy {
     First,
     Last,
 }
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
-    let terms = Terms::copy_from_query(&call.query, &["queue", "job"]);
+    let terms = QueryParams::copy_from_query(&call.query, &["queue", "job"]);
     let (queue, job): (Option<QueueName>, Option<JobId>) =
         match call.query.get("queue").and_then(|queue| Ok((queue, call.query.get("job")?))) {
             Ok(filter) => filter,
             Err(refusal) => {
-                let frame = Frame::new(&call);
+                let frame = PageContext::new(&call);
                 return Ok(error_page_with_remedy(&frame, &refusal, &filter_form(&frame, &terms)));
             }
         };
@@ -63,9 +63,9 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let until = call.query.peek("at").and_then(|at| at.parse().ok()).map(Index);
     let watch = Watch { queue, job, no_progress: false, ..Watch::default() };
     let list = match from {
-        Some(from) => match read(&call, &watch, from, until, Keep::First).await {
+        Some(from) => match read(&call, &watch, from, until, KeepPolicy::First).await {
             Err(refusal) if refusal.code == Code::FailedPrecondition => {
-                List { is_gap: true, ..read_newest(&call, &watch, until).await? }
+                EventPage { is_gap: true, ..read_newest(&call, &watch, until).await? }
             }
             list => list?,
         },
@@ -92,18 +92,19 @@ async fn read(
     watch: &Watch,
     from: Position,
     until: Option<Index>,
-    keep: Keep,
-) -> Result<List, Refusal> {
+    keep: KeepPolicy,
+) -> Result<EventPage, Refusal> {
     let end = until.unwrap_or_else(|| applied(&call.ctx));
     let is_included = |event: &Event| until.is_none_or(|until| event.position.index <= until);
-    let mut list = List { events: VecDeque::new(), from, next: from, is_cut: false, is_gap: false };
+    let mut list =
+        EventPage { events: VecDeque::new(), from, next: from, is_cut: false, is_gap: false };
     for _ in 0..REQUESTS_MAX {
         let asked = Watch { after: Some(list.next), ..watch.clone() };
         let Watched { events, next } = poll_watch(call, asked).await?;
         let is_last = next == list.next || next.index > end;
         list.next = next;
         list.events.extend(events.into_iter().filter(is_included));
-        if keep == Keep::Last {
+        if keep == KeepPolicy::Last {
             list.keep_newest();
         }
         if is_last || list.events.len() >= SHOWN_MAX {
@@ -113,7 +114,7 @@ async fn read(
     Ok(list)
 }
 
-impl List {
+impl EventPage {
     /// Keeps only the newest events. The events of the last entry are all kept, even if they
     /// overflow the page.
     fn keep_newest(&mut self) {
@@ -128,13 +129,17 @@ impl List {
 }
 
 /// Reads the newest events up to `until`. Extends the range backward until enough events are found.
-async fn read_newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result<List, Refusal> {
+async fn read_newest(
+    call: &Call,
+    watch: &Watch,
+    until: Option<Index>,
+) -> Result<EventPage, Refusal> {
     let end = until.unwrap_or_else(|| applied(&call.ctx));
     // Start small, because one entry can have a thousand events.
     let mut back: u64 = 4;
     loop {
         let start = Position::before(Index(end.0.saturating_sub(back) + 1));
-        match read(call, watch, start, until, Keep::Last).await {
+        match read(call, watch, start, until, KeepPolicy::Last).await {
             Ok(list) if list.events.len() >= PAGE_SIZE || start.index <= Index(1) => {
                 return Ok(list);
             }
@@ -146,7 +151,7 @@ async fn read_newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result
                 let from = events.first().map_or(next, |event| event.position);
                 let first =
                     events.into_iter().filter(|it| until.is_none_or(|at| it.position.index <= at));
-                let mut list = read(call, watch, next, until, Keep::Last).await?;
+                let mut list = read(call, watch, next, until, KeepPolicy::Last).await?;
                 if !list.is_cut {
                     list.from = from;
                     first.rev().for_each(|event| list.events.push_front(event));
@@ -159,11 +164,11 @@ async fn read_newest(call: &Call, watch: &Watch, until: Option<Index>) -> Result
     }
 }
 
-fn body(frame: &Frame, list: &List, terms: &Terms) -> Markup {
-    let equivalent = Equivalent {
+fn body(frame: &PageContext, list: &EventPage, terms: &QueryParams) -> Markup {
+    let equivalent = CliAndCurl {
         terms: terms.clone(),
-        historical: Historical::Neither,
-        ..Equivalent::new("watch --from oldest", "events?after=oldest")
+        historical: PastReads::Neither,
+        ..CliAndCurl::new("watch --from oldest", "events?after=oldest")
     };
     html! {
         div .title { h1 { "Log" } }
@@ -194,7 +199,7 @@ fn body(frame: &Frame, list: &List, terms: &Terms) -> Markup {
     }
 }
 
-fn filter_form(frame: &Frame, terms: &Terms) -> Markup {
+fn filter_form(frame: &PageContext, terms: &QueryParams) -> Markup {
     html! {
         form .filter action="log" {
             @if let Some(at) = frame.at { input type="hidden" name="at" value=(at); }
@@ -207,7 +212,7 @@ fn filter_form(frame: &Frame, terms: &Terms) -> Markup {
     }
 }
 
-fn row(frame: &Frame, event: &Event) -> Markup {
+fn row(frame: &PageContext, event: &Event) -> Markup {
     let Event { position, now_ms, change } = event;
     let Change { what, job, queue, worker, .. } = change;
     let (tone, name) = match what.as_str() {

@@ -8,7 +8,7 @@ use crate::net::http::messages::Response;
 use crate::queue::job::Kind;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
-use crate::web::pages::layout::{Content, Frame, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::widgets::body::describe_input;
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
@@ -44,7 +44,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
+fn content(frame: &PageContext, original: Option<(JobId, &Template<'_>)>) -> Content {
     let title = if original.is_some() { "Duplicate job" } else { "New job" };
     let back = original.map_or_else(|| frame.link("jobs"), |(id, _)| job_url(frame, id));
     let body = html! {

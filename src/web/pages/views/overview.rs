@@ -9,7 +9,7 @@ use crate::collections;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::web::pages::charts::{BacklogHistory, Charts};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, Warning, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, Warning, render_page};
 use crate::web::pages::search::StateCounts;
 use crate::web::pages::views::certificates;
 use crate::web::pages::views::health::{self, Finding};
@@ -60,7 +60,7 @@ pub(crate) async fn page(
 
 fn health_summary(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     (status, is_in_sync): (&ClusterStatus, bool),
     findings: &[Finding],
 ) -> Markup {
@@ -113,7 +113,7 @@ fn health_summary(
     }
 }
 
-fn queues(seen: &PageState<'_>, frame: &Frame) -> Markup {
+fn queues(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let mut rest = seen.machine.queues();
     let mut busiest: Vec<_> = rest.by_ref().take(QUEUES_RANKED_MAX).collect();
     let has_more = busiest.len() > QUEUES_SHOWN;
@@ -137,7 +137,7 @@ fn queues(seen: &PageState<'_>, frame: &Frame) -> Markup {
     }
 }
 
-fn getting_started(frame: &Frame) -> Markup {
+fn getting_started(frame: &PageContext) -> Markup {
     html! {
         section #getting-started .card .narrow {
             div .title {

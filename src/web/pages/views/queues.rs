@@ -5,7 +5,7 @@ use maud::html;
 use crate::net::http::messages::Response;
 use crate::types::QueueName;
 use crate::web::pages::layout::{Content, Tab, render_page};
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::queue_table;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
@@ -30,7 +30,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
             @if let Some(last) = last { div .paging {
                 a .button href=(frame.link(&format!("queues?after={last}"))) { "Next \u{2192}" }
             } }
-            (Equivalent::new("queue list", "queues").render(frame))
+            (CliAndCurl::new("queue list", "queues").render(frame))
         };
         Ok(Content::live("Queues", body))
     })

@@ -12,7 +12,7 @@ use crate::replica::rates::Rates;
 use crate::replica::task_rates::{DURATIONS_MAX, Period, TASKS_MAX, TaskEvents, TaskSeries};
 use crate::types::Millis;
 use crate::web::pages::charts::task_chart;
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::{list_url, task_terms, to_queue};
 use crate::web::request::Call;
@@ -72,7 +72,7 @@ fn busiest_tasks<'a>(seen: &PageState<'a>, period: Period, now: Millis) -> Vec<T
 }
 
 /// `started` is when this node started.
-fn body(seen: &PageState<'_>, frame: &Frame, period: Period, started: Millis) -> Markup {
+fn body(seen: &PageState<'_>, frame: &PageContext, period: Period, started: Millis) -> Markup {
     let mut tasks = busiest_tasks(seen, period, frame.now);
     let (found, since) = (tasks.len(), period.start(frame.now));
     tasks.truncate(SHOWN_MAX);
@@ -130,7 +130,7 @@ fn body(seen: &PageState<'_>, frame: &Frame, period: Period, started: Millis) ->
     }
 }
 
-fn row(frame: &Frame, task: &Task<'_>, period: Period) -> Markup {
+fn row(frame: &PageContext, task: &Task<'_>, period: Period) -> Markup {
     let Task { name, stored: StoredJobs { counts, retrying }, series, events } = *task;
     let all = task_terms(name);
     let cell = |status: &str, count: u64| {

@@ -8,7 +8,7 @@ use crate::jobs::reason::{DetailedExplanation, JobReason, worded_reason};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::types::JobId;
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::display::format_count;
 use crate::web::pages::widgets::links::{queue_path, to_job};
@@ -16,7 +16,7 @@ use crate::web::pages::widgets::links::{queue_path, to_job};
 /// Maximum workers that get a resume button.
 const RESUMABLE_MAX: usize = 6;
 
-pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let Some(why) = seen.machine.explain(job.id) else { return html! {} };
     let why = why.advanced_to(frame.now);
     // Other parts of the page show where a job runs, its lease, its wait, and how it ended.
@@ -56,7 +56,7 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup 
 }
 
 /// Turns the ids of other jobs in a reason's text into links.
-fn linkify_job_ids(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
+fn linkify_job_ids(seen: &PageState<'_>, frame: &PageContext, job: &Job, text: &str) -> Markup {
     let is_other_job = |id: &JobId| *id != job.id && seen.machine.job(*id).is_some();
     html! { @for part in text.split_inclusive(' ') {
         @let word = part.trim_end_matches([' ', ',', '.']);
@@ -69,7 +69,7 @@ fn linkify_job_ids(seen: &PageState<'_>, frame: &Frame, job: &Job, text: &str) -
 /// Like [`DetailedExplanation::sentence`], but with links and clock times.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
 pub(super) fn render_reason_sentence(
-    frame: &Frame,
+    frame: &PageContext,
     why: &DetailedExplanation,
     reason: &JobReason,
 ) -> Markup {
@@ -107,7 +107,7 @@ pub(super) fn render_reason_sentence(
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no remedy")]
-fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Markup {
+fn remedy(seen: &PageState<'_>, frame: &PageContext, job: &Job, reason: &JobReason) -> Markup {
     let queue = ("queue", job.queue.as_str());
     match reason {
         JobReason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
@@ -149,7 +149,7 @@ fn remedy(seen: &PageState<'_>, frame: &Frame, job: &Job, reason: &JobReason) ->
 }
 
 /// Renders resume buttons for suitable workers that are not accepting jobs.
-fn resume_worker_buttons(seen: &PageState<'_>, frame: &Frame, job: &Job) -> Markup {
+fn resume_worker_buttons(seen: &PageState<'_>, frame: &PageContext, job: &Job) -> Markup {
     let workers = seen.machine.workers().filter(|worker| {
         worker.state == WorkerState::Live
             && worker.intake != Intake::Open

@@ -10,10 +10,10 @@ use crate::jobs::job::Serves;
 use crate::jobs::resources::Selection;
 use crate::net::http::messages::Response;
 use crate::queue::index::workers::{Worker, WorkerState};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
-use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::copy_commands::CliAndCurl;
 use crate::web::pages::widgets::display::{badge, hidden_heading, meter, number};
 use crate::web::pages::widgets::links::{job_url, to_job, to_owner, to_queue, to_worker};
 use crate::web::request::Call;
@@ -30,7 +30,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
         .await
 }
 
-fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
+fn body(seen: &PageState<'_>, frame: &PageContext) -> Markup {
     let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
     let detached = detached_counts(seen.machine.lease_views());
     // Keep the order stable, because the rows have buttons.
@@ -70,12 +70,12 @@ fn body(seen: &PageState<'_>, frame: &Frame) -> Markup {
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
         (devices(seen, frame, &workers))
-        (Equivalent::new("workers", "workers").render(frame))
+        (CliAndCurl::new("workers", "workers").render(frame))
     }
 }
 
 /// Lists which job holds each device.
-fn devices(seen: &PageState<'_>, frame: &Frame, workers: &[&Worker]) -> Markup {
+fn devices(seen: &PageState<'_>, frame: &PageContext, workers: &[&Worker]) -> Markup {
     let holders = workers.iter().flat_map(|worker| {
         let holders = seen.machine.worker_resources(&worker.id).map(|it| it.holders);
         holders.into_iter().flatten().map(move |holder| (&worker.id, holder))
@@ -109,7 +109,7 @@ fn devices(seen: &PageState<'_>, frame: &Frame, workers: &[&Worker]) -> Markup {
 
 /// `free` is `None` if the table has no column for resources.
 fn row(
-    frame: &Frame,
+    frame: &PageContext,
     worker: &Worker,
     running: u64,
     detached: u32,

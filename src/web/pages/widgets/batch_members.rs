@@ -7,8 +7,8 @@ use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::query::list::Filter;
 use crate::types::JobId;
-use crate::web::pages::layout::{Frame, PageState};
-use crate::web::pages::search::{Budget, JobFilter, Terms};
+use crate::web::pages::layout::{PageContext, PageState};
+use crate::web::pages::search::{Budget, JobFilter, QueryParams};
 use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::list_url;
@@ -45,7 +45,7 @@ pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) 
 
 pub(crate) fn members(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     id: JobId,
     counts: &Members,
     title: &str,
@@ -67,7 +67,7 @@ pub(crate) fn members(
         section #members {
             div .title {
                 h2 { (title) }
-                a .actions href=(list_url(frame, &Terms::default().with("batch", id))) {
+                a .actions href=(list_url(frame, &QueryParams::default().with("batch", id))) {
                     "Filter, retry or cancel"
                 }
             }

@@ -3,18 +3,18 @@
 use maud::{Markup, html};
 
 use crate::web::pages::actions::{CANCEL_WORKFLOW, required_right};
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 
 type Fields<'a> = &'a [(&'a str, &'a str)];
 
 /// Renders a button that performs `action` at once.
-pub(crate) fn button(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+pub(crate) fn button(frame: &PageContext, label: &str, action: &str, fields: Fields<'_>) -> Markup {
     form(frame, action, fields, &html! { button name="do" value=(action) { (label) } })
 }
 
 /// Like [`button`], for the most likely action of a page.
 pub(crate) fn primary_button(
-    frame: &Frame,
+    frame: &PageContext,
     label: &str,
     action: &str,
     fields: Fields<'_>,
@@ -24,7 +24,7 @@ pub(crate) fn primary_button(
 
 /// Renders a button that asks for confirmation first.
 pub(crate) fn confirm_button(
-    frame: &Frame,
+    frame: &PageContext,
     label: &str,
     action: &str,
     fields: Fields<'_>,
@@ -39,7 +39,7 @@ pub(crate) fn confirm_button(
 
 /// Like [`confirm_button`], for the most likely action of a page.
 pub(crate) fn primary_confirm_button(
-    frame: &Frame,
+    frame: &PageContext,
     label: &str,
     action: &str,
     fields: Fields<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn primary_confirm_button(
     form(frame, action, fields, &button)
 }
 
-fn form(frame: &Frame, action: &str, fields: Fields<'_>, button: &Markup) -> Markup {
+fn form(frame: &PageContext, action: &str, fields: Fields<'_>, button: &Markup) -> Markup {
     let target = fields.first().map(|(_, value)| *value).unwrap_or_default();
     html! {
         @if frame.allows(required_right(action)) {

@@ -3,15 +3,15 @@
 use maud::{Markup, html};
 
 use crate::format::display::quote;
-use crate::web::pages::layout::Frame;
-use crate::web::pages::search::Terms;
+use crate::web::pages::layout::PageContext;
+use crate::web::pages::search::QueryParams;
 
 /// The CLI's default node address.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7101";
 
 /// Which interfaces can read an earlier log index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Historical {
+pub(crate) enum PastReads {
     #[default]
     Both,
     ApiOnly,
@@ -19,19 +19,19 @@ pub(crate) enum Historical {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Equivalent<'a> {
+pub(crate) struct CliAndCurl<'a> {
     /// The subcommand and its fixed arguments.
     pub(crate) command: &'a str,
     /// The route below `api/v1/`, with its fixed parameters.
     pub(crate) route: &'a str,
     /// Filters that are both flags and query parameters.
-    pub(crate) terms: Terms,
-    pub(crate) historical: Historical,
+    pub(crate) terms: QueryParams,
+    pub(crate) historical: PastReads,
     /// How the result differs from the page.
     pub(crate) note: Option<String>,
 }
 
-impl<'a> Equivalent<'a> {
+impl<'a> CliAndCurl<'a> {
     pub(crate) fn new(command: &'a str, route: &'a str) -> Self {
         Self { command, route, ..Self::default() }
     }
@@ -41,8 +41,8 @@ impl<'a> Equivalent<'a> {
         Self::new("list --newest", "jobs?by_submission=true")
     }
 
-    pub(crate) fn render(&self, frame: &Frame) -> Markup {
-        let shows_present = frame.at.is_some() && self.historical != Historical::Both;
+    pub(crate) fn render(&self, frame: &PageContext) -> Markup {
+        let shows_present = frame.at.is_some() && self.historical != PastReads::Both;
         html! {
             details #equivalent {
                 summary { "Show as a command" }
@@ -54,11 +54,11 @@ impl<'a> Equivalent<'a> {
         }
     }
 
-    fn command_line(&self, frame: &Frame) -> String {
+    fn command_line(&self, frame: &PageContext) -> String {
         let mut words = vec![format!("raftq {}", self.command)];
         // With `=`, a value may start with a dash.
         words.extend(self.terms.pairs().map(|(name, value)| format!("--{name}={}", quote(value))));
-        let at = frame.at.filter(|_| self.historical == Historical::Both);
+        let at = frame.at.filter(|_| self.historical == PastReads::Both);
         words.extend(at.map(|at| format!("--at-index={at}")));
         let addresses: Vec<&str> = frame.nodes.iter().map(|(_, it)| it.as_str()).collect();
         if !addresses.contains(&DEFAULT_ADDRESS) {
@@ -67,8 +67,8 @@ impl<'a> Equivalent<'a> {
         words.join(" ")
     }
 
-    fn url(&self, frame: &Frame) -> String {
-        let terms = match frame.at.filter(|_| self.historical != Historical::Neither) {
+    fn url(&self, frame: &PageContext) -> String {
+        let terms = match frame.at.filter(|_| self.historical != PastReads::Neither) {
             Some(at) => self.terms.with("at_index", at),
             None => self.terms.clone(),
         };
@@ -81,7 +81,7 @@ impl<'a> Equivalent<'a> {
 }
 
 /// Renders the site's URL. The script corrects it if the page is behind a proxy.
-pub(crate) fn base_url(frame: &Frame) -> Markup {
+pub(crate) fn base_url(frame: &PageContext) -> Markup {
     html! { span data-base { (frame.scheme) "://" (frame.host) "/" } }
 }
 

@@ -4,13 +4,13 @@ use maud::{Markup, html};
 
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::links::job_url;
 
 /// Renders why the job, or the last attempt of a pending job, did not succeed.
-pub(crate) fn for_job(frame: &Frame, job: &Job) -> Markup {
+pub(crate) fn for_job(frame: &PageContext, job: &Job) -> Markup {
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let title = match (job.status, last) {
         (Status::Pending, Some(past)) => format!("Attempt {} failed", past.attempt),
@@ -23,12 +23,12 @@ pub(crate) fn for_job(frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Renders the failure of a job that the page is not about, with a link to it.
-pub(crate) fn for_other_job(frame: &Frame, job: &Job, title: &str) -> Markup {
+pub(crate) fn for_other_job(frame: &PageContext, job: &Job, title: &str) -> Markup {
     let link = html! { p .line { a href=(job_url(frame, job.id)) { (job_label(job)) } } };
     render(frame, job, "cause", title, &link)
 }
 
-fn render(frame: &Frame, job: &Job, id: &str, title: &str, link: &Markup) -> Markup {
+fn render(frame: &PageContext, job: &Job, id: &str, title: &str, link: &Markup) -> Markup {
     let Some(summary) = failure::summary(job) else { return html! {} };
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let (text, at) = match (&job.ending, last) {

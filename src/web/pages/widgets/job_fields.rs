@@ -11,7 +11,7 @@ use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
 use crate::types::QueueName;
 use crate::web::api;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::body::as_text;
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
@@ -53,7 +53,7 @@ fn editable_body(body: &Body) -> (&'static str, String) {
     }
 }
 
-pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
+pub(crate) fn render(frame: &PageContext, template: Option<&Template<'_>>) -> Markup {
     let blank = if frame.may_submit_command_jobs() { "command" } else { "payload" };
     let (kind, text) = template.map_or((blank, String::new()), |it| editable_body(it.body));
     let mut options = template.map(|it| options_json_for_job_copy(it.options)).unwrap_or_default();

@@ -5,23 +5,23 @@ use maud::{Markup, html};
 use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
 use crate::queue::job::Job;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{badge, meter, number, short_id};
 use crate::web::pages::widgets::links::{job_url, to_group, to_owner, to_queue, to_worker};
 use crate::web::pages::widgets::states::job_badge;
 
-pub(crate) fn table(frame: &Frame, jobs: &[&Job]) -> Markup {
+pub(crate) fn table(frame: &PageContext, jobs: &[&Job]) -> Markup {
     render(frame, jobs, false)
 }
 
 /// Renders the table with a checkbox in each row.
-pub(crate) fn selectable_table(frame: &Frame, jobs: &[&Job]) -> Markup {
+pub(crate) fn selectable_table(frame: &PageContext, jobs: &[&Job]) -> Markup {
     render(frame, jobs, true)
 }
 
-fn render(frame: &Frame, jobs: &[&Job], is_selectable: bool) -> Markup {
+fn render(frame: &PageContext, jobs: &[&Job], is_selectable: bool) -> Markup {
     html! {
         div .table { table .jobs {
             thead { tr {
@@ -38,7 +38,7 @@ fn render(frame: &Frame, jobs: &[&Job], is_selectable: bool) -> Markup {
     }
 }
 
-fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
+fn row(frame: &PageContext, job: &Job, is_selectable: bool) -> Markup {
     html! {
         tr data-key=(job.id) data-status=(job.status.as_str()) {
             @if is_selectable {
@@ -91,7 +91,7 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
     }
 }
 
-fn state_detail(frame: &Frame, job: &Job) -> Markup {
+fn state_detail(frame: &PageContext, job: &Job) -> Markup {
     let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
     html! {
         @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
@@ -118,7 +118,7 @@ fn state_detail(frame: &Frame, job: &Job) -> Markup {
 }
 
 /// Returns how long the current or final attempt has run, if it has started.
-pub(crate) fn duration_ms(frame: &Frame, job: &Job) -> Option<u64> {
+pub(crate) fn duration_ms(frame: &PageContext, job: &Job) -> Option<u64> {
     // A job keeps the assignment of its previous attempt.
     let previous = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.fence);
     let run = job.run.as_ref().filter(|run| Some(run.fence) != previous)?;

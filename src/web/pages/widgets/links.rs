@@ -3,8 +3,8 @@
 use maud::{Markup, html};
 
 use crate::types::{CronName, GroupName, JobId, QueueName, WorkerId};
-use crate::web::pages::layout::Frame;
-use crate::web::pages::search::Terms;
+use crate::web::pages::layout::PageContext;
+use crate::web::pages::search::QueryParams;
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::display::short_id;
 
@@ -25,72 +25,72 @@ pub(crate) fn cron_path(cron: &CronName) -> String {
 }
 
 /// Returns the URL of the jobs that match `terms`.
-pub(crate) fn list_url(frame: &Frame, terms: &Terms) -> String {
+pub(crate) fn list_url(frame: &PageContext, terms: &QueryParams) -> String {
     frame.link(&format!("jobs?{}", terms.query()))
 }
 
 /// Returns the URL of the jobs with a status, in one queue or in all.
-pub(crate) fn status_url(frame: &Frame, status: &str, queue: Option<&QueueName>) -> String {
-    let terms = Terms::default().with("status", status);
+pub(crate) fn status_url(frame: &PageContext, status: &str, queue: Option<&QueueName>) -> String {
+    let terms = QueryParams::default().with("status", status);
     list_url(frame, &queue.map(|queue| terms.with("queue", queue)).unwrap_or(terms))
 }
 
-pub(crate) fn job_url(frame: &Frame, id: JobId) -> String {
+pub(crate) fn job_url(frame: &PageContext, id: JobId) -> String {
     frame.link(&format!("jobs/{id}"))
 }
 
-pub(crate) fn to_job(frame: &Frame, id: JobId) -> Markup {
+pub(crate) fn to_job(frame: &PageContext, id: JobId) -> Markup {
     html! { a .mono href=(job_url(frame, id)) { (short_id(id)) } }
 }
 
-pub(crate) fn to_batch(frame: &Frame, callback: JobId) -> Markup {
+pub(crate) fn to_batch(frame: &PageContext, callback: JobId) -> Markup {
     html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short_id(callback)) } }
 }
 
 /// Returns the URL of the workflow that a job is in.
-pub(crate) fn workflow_url(frame: &Frame, job: JobId) -> String {
+pub(crate) fn workflow_url(frame: &PageContext, job: JobId) -> String {
     frame.link(&format!("workflows/{job}"))
 }
 
 /// Returns the URL of a workflow's list of the jobs that match `terms`.
-pub(crate) fn workflow_jobs_url(frame: &Frame, job: JobId, terms: &Terms) -> String {
+pub(crate) fn workflow_jobs_url(frame: &PageContext, job: JobId, terms: &QueryParams) -> String {
     frame.link(&format!("workflows/{job}?{}", terms.query())) + "#members"
 }
 
 /// Returns the filter for the jobs of a task.
-pub(crate) fn task_terms(task: &str) -> Terms {
-    Terms::default().with("meta", format!("{TASK}={task}"))
+pub(crate) fn task_terms(task: &str) -> QueryParams {
+    QueryParams::default().with("meta", format!("{TASK}={task}"))
 }
 
-pub(crate) fn to_queue(frame: &Frame, queue: &QueueName) -> Markup {
+pub(crate) fn to_queue(frame: &PageContext, queue: &QueueName) -> Markup {
     html! { a href=(frame.link(&queue_path(queue))) { (queue) } }
 }
 
-pub(crate) fn to_cron(frame: &Frame, cron: &CronName) -> Markup {
+pub(crate) fn to_cron(frame: &PageContext, cron: &CronName) -> Markup {
     html! { a href=(frame.link(&cron_path(cron))) { (cron) } }
 }
 
 /// Returns the filter for the jobs of a group.
-pub(crate) fn group_terms(queue: &QueueName, group: &GroupName) -> Terms {
-    Terms::default().with("queue", queue).with("group", group)
+pub(crate) fn group_terms(queue: &QueueName, group: &GroupName) -> QueryParams {
+    QueryParams::default().with("queue", queue).with("group", group)
 }
 
 /// Links to a group's jobs.
-pub(crate) fn to_group(frame: &Frame, queue: &QueueName, group: &GroupName) -> Markup {
+pub(crate) fn to_group(frame: &PageContext, queue: &QueueName, group: &GroupName) -> Markup {
     html! { a href=(list_url(frame, &group_terms(queue, group))) { bdi { (group) } } }
 }
 
 /// Links to an owner's jobs.
-pub(crate) fn to_owner(frame: &Frame, owner: &GroupName) -> Markup {
-    html! { a href=(list_url(frame, &Terms::default().with("owner", owner))) { bdi { (owner) } } }
+pub(crate) fn to_owner(frame: &PageContext, owner: &GroupName) -> Markup {
+    html! { a href=(list_url(frame, &QueryParams::default().with("owner", owner))) { bdi { (owner) } } }
 }
 
 /// Links to a worker's jobs.
-pub(crate) fn to_worker(frame: &Frame, worker: &WorkerId) -> Markup {
-    html! { a href=(list_url(frame, &Terms::default().with("worker", worker))) { (worker) } }
+pub(crate) fn to_worker(frame: &PageContext, worker: &WorkerId) -> Markup {
+    html! { a href=(list_url(frame, &QueryParams::default().with("worker", worker))) { (worker) } }
 }
 
 /// Renders the link from a detail page to its list.
-pub(crate) fn breadcrumb(frame: &Frame, path: &str, list: &str, current: &str) -> Markup {
+pub(crate) fn breadcrumb(frame: &PageContext, path: &str, list: &str, current: &str) -> Markup {
     html! { p .breadcrumb { a href=(frame.link(path)) { (list) } " / " (current) } }
 }

@@ -6,8 +6,8 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};
 use crate::types::Millis;
-use crate::web::pages::layout::Frame;
-use crate::web::pages::search::Terms;
+use crate::web::pages::layout::PageContext;
+use crate::web::pages::search::QueryParams;
 use crate::web::pages::widgets::display::format_size;
 use crate::web::pages::widgets::links::list_url;
 use crate::web::query::Query;
@@ -24,7 +24,12 @@ pub(crate) fn parse_reveal_env_param(query: &mut Query) -> Result<bool, Refusal>
 }
 
 /// Renders the options that differ from the defaults. `path` is the path of the page.
-pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env: bool) -> Markup {
+pub(crate) fn section(
+    frame: &PageContext,
+    options: &Options,
+    path: &str,
+    reveals_env: bool,
+) -> Markup {
     let is_listed = |name: &str| !SHOWN_ELSEWHERE.contains(&name);
     let rows: Vec<_> =
         options.rows().filter(|(name, is_set, _)| *is_set && is_listed(name)).collect();
@@ -62,13 +67,13 @@ pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env:
 }
 
 /// Renders metadata. Each value links to the jobs that share it.
-fn metadata(frame: &Frame, meta: &Metadata) -> Markup {
+fn metadata(frame: &PageContext, meta: &Metadata) -> Markup {
     html! {
         @if !meta.is_empty() {
             section #metadata .card {
                 h2 { "Metadata" }
                 dl .facts { @for (name, value) in meta.iter() {
-                    @let terms = Terms::default().with("meta", format!("{name}={value}"));
+                    @let terms = QueryParams::default().with("meta", format!("{name}={value}"));
                     dt { (name) }
                     dd { a href=(list_url(frame, &terms)) {
                         @if value.trim().is_empty() { "(blank)" } @else { (value) }
@@ -87,7 +92,7 @@ fn cli_flag_for_option(name: &str) -> String {
     }
 }
 
-fn value(frame: &Frame, name: &str, shown: &Shown<'_>) -> Markup {
+fn value(frame: &PageContext, name: &str, shown: &Shown<'_>) -> Markup {
     let Shown::Number(number) = *shown else { return html! { (shown.to_string()) } };
     html! {
         @if name == "at_ms" { (frame.clock_time(Millis(number))) }

@@ -7,7 +7,7 @@ use crate::jobs::queue_rules::Rate;
 use crate::queue::queues::{Queue, Rules};
 use crate::types::QueueName;
 use crate::web::pages::charts;
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::ready_since;
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::display::{
@@ -17,7 +17,7 @@ use crate::web::pages::widgets::links::{status_url, to_group, to_queue};
 
 pub(crate) fn table(
     seen: &PageState<'_>,
-    frame: &Frame,
+    frame: &PageContext,
     queues: &[(&QueueName, &Queue)],
 ) -> Markup {
     html! {
@@ -38,7 +38,7 @@ pub(crate) fn table(
     }
 }
 
-fn row(seen: &PageState<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Markup {
+fn row(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, queue: &Queue) -> Markup {
     let (counts, rules) = (&queue.counts, queue.rules.as_deref().copied().unwrap_or_default());
     let cell = |status: &str, count: u64| {
         html! {
@@ -97,7 +97,11 @@ pub(crate) fn rate_text(rate: Rate) -> String {
     format!("{}/{}", rate.count, format_ms(rate.per_ms))
 }
 
-pub(crate) fn pause_or_resume_button(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
+pub(crate) fn pause_or_resume_button(
+    frame: &PageContext,
+    name: &QueueName,
+    rules: &Rules,
+) -> Markup {
     let is_open = rules.paused_ms.is_none() && rules.draining_ms.is_none();
     let (label, action) = if is_open { ("Pause", "pause") } else { ("Resume", "resume") };
     button(frame, label, action, &[("queue", name.as_str())])

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use crate::queue::job::Job;
 use crate::types::QueueName;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::search::{State, StateCounts};
 use crate::web::pages::widgets::display::{badge, number};
 use crate::web::pages::widgets::links::status_url;
@@ -44,7 +44,11 @@ pub(crate) fn stacked_bar(parts: &[(&str, u64)]) -> Markup {
 }
 
 /// Renders one tile per state, each of which links to its jobs.
-pub(crate) fn tiles(frame: &Frame, counts: &StateCounts<'_>, queue: Option<&QueueName>) -> Markup {
+pub(crate) fn tiles(
+    frame: &PageContext,
+    counts: &StateCounts<'_>,
+    queue: Option<&QueueName>,
+) -> Markup {
     html! {
         div #tiles .tiles { @for state in State::ALL {
             @let count = counts.count(state);

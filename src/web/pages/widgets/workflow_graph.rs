@@ -10,8 +10,8 @@ use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::status_counts;
 use crate::types::JobId;
-use crate::web::pages::layout::Frame;
-use crate::web::pages::search::{Node, Terms, failure, urgency};
+use crate::web::pages::layout::PageContext;
+use crate::web::pages::search::{Node, QueryParams, failure, urgency};
 use crate::web::pages::widgets::body::job_preview;
 use crate::web::pages::widgets::display::{format_count, format_job_count, number, short_id};
 use crate::web::pages::widgets::links::{job_url, workflow_jobs_url};
@@ -38,9 +38,9 @@ struct Slot {
 }
 
 /// `origin` is the job whose workflow was asked for.
-pub(crate) fn render(frame: &Frame, origin: JobId, nodes: &[Node<'_>]) -> Markup {
+pub(crate) fn render(frame: &PageContext, origin: JobId, nodes: &[Node<'_>]) -> Markup {
     let count = nodes.last().map_or(0, |node| node.row + 1);
-    let rows: Vec<Vec<Slot>> = (0..count).map(|row| slots(nodes, row)).collect();
+    let rows: Vec<Vec<Slot>> = (0..count).map(|row| row_cells(nodes, row)).collect();
     let previous = [None].into_iter().chain(rows.iter().map(Some));
     html! {
         div .graph { @for (above, row) in previous.zip(&rows) {
@@ -55,7 +55,7 @@ pub(crate) fn render(frame: &Frame, origin: JobId, nodes: &[Node<'_>]) -> Markup
     }
 }
 
-fn slots(nodes: &[Node<'_>], row: usize) -> Vec<Slot> {
+fn row_cells(nodes: &[Node<'_>], row: usize) -> Vec<Slot> {
     let cards = nodes.iter().enumerate().filter(|(_, node)| node.row == row).map(|(at, _)| at);
     let awaited = nodes.iter().filter(|node| node.row > row).flat_map(|node| &node.after);
     let is_above = |at: &usize| nodes.get(*at).is_some_and(|node| node.row < row);
@@ -93,14 +93,14 @@ fn title(node: &Node<'_>) -> String {
 }
 
 /// Returns the filter for a node's jobs. That of a merged node covers all stages at its depths.
-fn job_filter_for_node(node: &Node<'_>) -> Terms {
+fn job_filter_for_node(node: &Node<'_>) -> QueryParams {
     let depths = node.stages.iter().map(|stage| stage.depth);
     let (first, last) = (depths.clone().min().unwrap_or(0), depths.max().unwrap_or(0));
-    let terms = Terms::default().with("depth", format!("{first}-{last}"));
+    let terms = QueryParams::default().with("depth", format!("{first}-{last}"));
     if let [stage] = node.stages.as_slice() { terms.with("stage", stage.name) } else { terms }
 }
 
-fn card(frame: &Frame, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Markup {
+fn card(frame: &PageContext, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Markup {
     let all: Vec<&Job> = node.stages.iter().flat_map(|stage| &stage.jobs).copied().collect();
     let (counts, terms) = (status_counts(&all), job_filter_for_node(node));
     let is_small = all.len() <= LISTED_MAX && node.stages.len() == 1;
@@ -141,7 +141,7 @@ fn card(frame: &Frame, origin: JobId, nodes: &[Node<'_>], node: &Node<'_>) -> Ma
     }
 }
 
-fn job_line(frame: &Frame, job: &Job) -> Markup {
+fn job_line(frame: &PageContext, job: &Job) -> Markup {
     let preview = job_preview(job);
     html! {
         li data-key=(job.id) {

@@ -47,7 +47,7 @@ fn entries(dir: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
 /// "Packages: async-std, futures, bytes, tokio-util (codec), serde, rmp-serde, crossbeam-channel,
 /// log, env_logger. [...] None of these may be dropped or left unused."
 #[test]
-fn prescribed_packages_are_in_use() {
+fn dependencies_required_by_the_specification_are_used() {
     for path in [
         "async_std::net::",
         "use futures::",
@@ -65,7 +65,7 @@ fn prescribed_packages_are_in_use() {
 
 /// "Top level of the repository: `Cargo.toml`, `src`, `wire-spec.md`, `tests`, `scripts`."
 #[test]
-fn repository_has_the_prescribed_top_level() {
+fn top_level_files_match_the_specification() {
     for name in ["Cargo.toml", "src", "wire-spec.md", "tests", "scripts"] {
         assert!(Path::new(ROOT).join(name).exists(), "{name}");
     }

@@ -11,7 +11,7 @@ use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
 use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, retry_dependents_option};
-use crate::web::pages::layout::{Content, Frame, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::short_id;
 use crate::web::pages::widgets::links::{breadcrumb, job_url};
@@ -34,7 +34,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
 }
 
 /// Returns the form's title, if the viewer can correct this job.
-pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
+pub(super) fn title(frame: &PageContext, job: &Job) -> Option<&'static str> {
     let is_allowed = frame.may_change(job);
     match job.status {
         Status::Pending => is_allowed.then_some("Edit"),
@@ -53,7 +53,7 @@ pub(super) fn representative_job<'a>(machine: &'a Machine, job: &'a Job) -> &'a 
     changed.or_else(|| machine.inputs_of(job).next()).unwrap_or(job)
 }
 
-fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> Content {
+fn content(machine: &Machine, frame: &PageContext, job: &Job, title: &'static str) -> Content {
     let (example, is_pending) = (representative_job(machine, job), job.status == Status::Pending);
     let (options, size, is_stale) =
         (example.options(), example.size(), machine.has_stale_work(job));

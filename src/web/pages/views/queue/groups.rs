@@ -5,14 +5,14 @@ use maud::{Markup, html};
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::types::QueueName;
-use crate::web::pages::layout::{Frame, PageState};
+use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::display::{badge, format_count, meter, number};
 use crate::web::pages::widgets::links::{group_terms, list_url, to_group};
 use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUPS_SHOWN: usize = 10;
 
-pub(super) fn section(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) -> Markup {
+pub(super) fn section(seen: &PageState<'_>, frame: &PageContext, queue: &QueueName) -> Markup {
     let groups = seen.machine.groups(queue, GROUPS_SHOWN);
     let pending = seen.machine.count(Status::Pending, Some(queue));
     html! {
@@ -38,7 +38,7 @@ pub(super) fn section(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) ->
 }
 
 /// Lists the groups that have their own limit or rate.
-pub(super) fn exceptions(seen: &PageState<'_>, frame: &Frame, queue: &QueueName) -> Markup {
+pub(super) fn exceptions(seen: &PageState<'_>, frame: &PageContext, queue: &QueueName) -> Markup {
     let all = seen.machine.groups(queue, 0).exceptions;
     let cell = |label: &str, is_own: bool, value: Option<String>| {
         html! { td .dim[!is_own] data-label=(label) {
@@ -62,7 +62,7 @@ pub(super) fn exceptions(seen: &PageState<'_>, frame: &Frame, queue: &QueueName)
 
 /// `pending` is the number of pending jobs in the whole queue.
 fn row(
-    frame: &Frame,
+    frame: &PageContext,
     queue: &QueueName,
     rules: GroupRules,
     group: &GroupView,

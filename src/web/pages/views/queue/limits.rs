@@ -5,13 +5,13 @@ use maud::{Markup, html};
 use crate::jobs::access::Right;
 use crate::queue::queues::Rules;
 use crate::types::QueueName;
-use crate::web::pages::layout::Frame;
+use crate::web::pages::layout::PageContext;
 use crate::web::pages::widgets::buttons::{button, confirm_button};
 use crate::web::pages::widgets::queue_table::rate_text;
 
 const GROUP_LIMIT: &str = "group-limit";
 
-pub(super) fn section(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
+pub(super) fn section(frame: &PageContext, name: &QueueName, rules: &Rules) -> Markup {
     let (queue, per_group) = (("queue", name.as_str()), rules.per_group);
     let remove = |action: &str| match action {
         GROUP_LIMIT => confirm_button(frame, "Remove", "remove-group-limit", &[queue]),

@@ -12,8 +12,8 @@ use crate::net::http::messages::Response;
 use crate::queue::query::list::Filter;
 use crate::types::QueueName;
 use crate::web::pages::charts::{BacklogHistory, Charts};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
-use crate::web::pages::search::{JobFilter, StateCounts, Terms};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
+use crate::web::pages::search::{JobFilter, QueryParams, StateCounts};
 use crate::web::pages::views::{failed, health};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::links::{breadcrumb, list_url};
@@ -61,7 +61,7 @@ pub(crate) async fn page(
     .await
 }
 
-fn newest_jobs(seen: &PageState<'_>, frame: &Frame, name: &QueueName, total: u64) -> Markup {
+fn newest_jobs(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, total: u64) -> Markup {
     let base =
         Filter { queue: Some(name.clone()), newest: true, limit: JOBS_SHOWN, ..Filter::default() };
     let found = JobFilter::from(base).page(seen.machine, Some(total));
@@ -69,7 +69,7 @@ fn newest_jobs(seen: &PageState<'_>, frame: &Frame, name: &QueueName, total: u64
         section #jobs {
             div .title {
                 h2 { "Newest jobs" }
-                a .actions href=(list_url(frame, &Terms::default().with("queue", name))) {
+                a .actions href=(list_url(frame, &QueryParams::default().with("queue", name))) {
                     "All jobs"
                 }
             }

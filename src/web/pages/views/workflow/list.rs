@@ -6,7 +6,7 @@ use super::{name, status_summary};
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
 use crate::queue::query::workflow::{WorkflowGraph, first_failure, status_counts};
-use crate::web::pages::layout::{Content, Frame, PageState, Tab, render_page};
+use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
 use crate::web::pages::search::failure;
 use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::{to_queue, workflow_url};
@@ -25,7 +25,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-fn body(seen: &PageState<'_>, frame: &Frame, before: Option<u64>) -> Markup {
+fn body(seen: &PageState<'_>, frame: &PageContext, before: Option<u64>) -> Markup {
     let (graphs, next) = seen.machine.workflows(before, PAGE_SIZE);
     html! {
         div .title { h1 { "Workflows" } span .dim { "Newest first" } }
@@ -54,7 +54,7 @@ fn body(seen: &PageState<'_>, frame: &Frame, before: Option<u64>) -> Markup {
     }
 }
 
-fn row(frame: &Frame, graph: &WorkflowGraph<'_>) -> Markup {
+fn row(frame: &PageContext, graph: &WorkflowGraph<'_>) -> Markup {
     let Some(first) = graph.jobs.first() else { return html! {} };
     let counts = status_counts(&graph.jobs);
     html! {

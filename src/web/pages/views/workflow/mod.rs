@@ -16,10 +16,10 @@ use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::actions::{CANCEL_WORKFLOW, Operation, RETRY_WORKFLOW};
-use crate::web::pages::layout::{Content, Frame, Tab, render_page};
-use crate::web::pages::search::{Terms, outline, urgency};
+use crate::web::pages::layout::{Content, PageContext, Tab, render_page};
+use crate::web::pages::search::{QueryParams, outline, urgency};
 use crate::web::pages::widgets::buttons::{confirm_button, primary_confirm_button};
-use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::widgets::copy_commands::{CliAndCurl, PastReads};
 use crate::web::pages::widgets::display::{
     badge, format_count, format_job_count, number, short_id,
 };
@@ -34,7 +34,7 @@ const PAGE_SIZE: usize = 25;
 
 /// Which of the workflow's jobs are listed below the graph.
 struct Selection {
-    terms: Terms,
+    terms: QueryParams,
     depths: Option<RangeInclusive<u32>>,
     stage: Option<String>,
     status: Option<Status>,
@@ -49,7 +49,7 @@ impl Selection {
         };
         let status = |name: &str| Status::ALL.into_iter().find(|it| it.as_str() == name);
         Ok(Self {
-            terms: Terms::copy_from_query(query, &["depth", "stage", "status"]),
+            terms: QueryParams::copy_from_query(query, &["depth", "stage", "status"]),
             depths: query
                 .by("depth", |it| range(it).ok_or("expected a range such as 0-2".into()))?,
             stage: query.text("stage")?,
@@ -81,7 +81,12 @@ pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal>
     .await
 }
 
-fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Selection) -> Content {
+fn content(
+    frame: &PageContext,
+    id: JobId,
+    graph: &WorkflowGraph<'_>,
+    selection: &Selection,
+) -> Content {
     let (counts, name) = (status_counts(&graph.jobs), name(graph));
     let (command, route) = (format!("workflow show {id}"), format!("workflows/{id}"));
     let body = html! {
@@ -120,7 +125,7 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
             (workflow_graph::render(frame, id, &outline(graph, id)))
         }
         (list(frame, id, selection, &selection.jobs(graph)))
-        (Equivalent { historical: Historical::Neither, ..Equivalent::new(&command, &route) }
+        (CliAndCurl { historical: PastReads::Neither, ..CliAndCurl::new(&command, &route) }
             .render(frame))
     };
     Content::live(format!("Workflow {name}"), body)
@@ -144,7 +149,7 @@ fn status_summary(counts: StatusCounts, is_stale: bool) -> Markup {
     }
 }
 
-fn actions(frame: &Frame, id: JobId, jobs: &[&Job]) -> Markup {
+fn actions(frame: &PageContext, id: JobId, jobs: &[&Job]) -> Markup {
     let id = id.to_string();
     let is_offered = |operation: Operation| {
         jobs.iter().any(|job| frame.may_change(job) && operation.applies_to_job(job))
@@ -161,7 +166,7 @@ fn actions(frame: &Frame, id: JobId, jobs: &[&Job]) -> Markup {
     }
 }
 
-fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
+fn progress(frame: &PageContext, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
     let end = |job: &&Job| job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
     let stages = graph.stages.iter().filter(|stage| !stage.has_only_redundant_arrays()).count();
     let start = graph.jobs.first().map(|job| job.created_ms);
@@ -176,11 +181,11 @@ fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> M
     }
 }
 
-fn list(frame: &Frame, id: JobId, selection: &Selection, selected: &[&Job]) -> Markup {
+fn list(frame: &PageContext, id: JobId, selection: &Selection, selected: &[&Job]) -> Markup {
     let Selection { terms, stage, status, skip, depths } = selection;
     let rest = selected.get(*skip..).unwrap_or_default();
     let shown = rest.get(..PAGE_SIZE).unwrap_or(rest);
-    let link = |terms: &Terms| workflow_jobs_url(frame, id, terms);
+    let link = |terms: &QueryParams| workflow_jobs_url(frame, id, terms);
     html! {
         section #members {
             div .title {
