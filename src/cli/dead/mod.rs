@@ -636,13 +636,13 @@ fn list_all_dead(
             group: args.group.clone(),
             ..page_filter(args.queue.as_ref(), after, u64::MAX)
         };
-        let (jobs, more) = owner_filter::list(owner, filter, session)?;
-        after = jobs.last().map(|job| job.id).filter(|_| more);
+        let page = owner_filter::page(owner, filter, ReadArgs::default(), session)?;
+        after = page.next;
         let failed = |job: JobView| FailedJob {
             finished_ms: job.finished_ms,
             job: DependencyInfo::from_job(job),
         };
-        dead.extend(jobs.into_iter().map(failed));
+        dead.extend(page.jobs.into_iter().map(failed));
         if after.is_none() {
             return Ok(dead);
         }

@@ -7,10 +7,11 @@ use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
+use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::display::format_job_count;
 use crate::jobs::job::Status;
-use crate::phrases::WRONG_STATUS;
+use crate::phrases::HAS_OPEN_ELEMENTS;
 use crate::types::{GroupName, JobId};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
 
@@ -53,8 +54,12 @@ fn cancel_all(owner: &GroupName, session: &Session, out: &mut Out) -> Outcome {
     if ids.is_empty() {
         narrate(&format!("raftq: {owner} owns no pending or running job"));
     }
-    let results = session.told(session.client().cancel(&ids), Effect::Writes)?;
-    let has_finished = |it: &Refusal| it.code == Code::NotFound || WRONG_STATUS.is_in(&it.message);
+    let results = session.retry_across_outage(ids.as_slice(), |ids| session.client().cancel(ids));
+    let results = session.told(results, Effect::Writes)?;
+    let has_finished = |it: &Refusal| {
+        it.code == Code::NotFound
+            || it.code == Code::FailedPrecondition && !HAS_OPEN_ELEMENTS.is_in(&it.message)
+    };
     let results = ids
         .into_iter()
         .zip(results)
@@ -69,11 +74,12 @@ fn unfinished_jobs(owner: &GroupName, session: &Session) -> Result<Vec<JobId>, F
     let (mut ids, mut after) = (Vec::new(), None);
     loop {
         let filter = Filter { after, limit, ..Filter::default() };
-        let (jobs, more) = owner_filter::list(Some(owner), filter, session)?;
-        ids.extend(jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
-        if !more {
+        let page = owner_filter::page(Some(owner), filter, ReadArgs::default(), session)?;
+        ids.extend(page.jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
+        // Unlike the last job's id, this cursor stays valid if that job is purged.
+        after = page.next;
+        if after.is_none() {
             return Ok(ids);
         }
-        after = jobs.last().map(|job| job.id);
     }
 }

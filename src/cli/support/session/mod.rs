@@ -486,7 +486,8 @@ impl Session {
     }
 
     pub(in crate::cli) fn owner_settings(&self) -> Result<OwnerSettings, Failure> {
-        self.told(crate::tasks::block_on(self.async_client().owner_settings()), Effect::Reads)
+        let read = |()| crate::tasks::block_on(self.async_client().owner_settings());
+        self.told(self.retry_across_outage((), read), Effect::Reads)
     }
 
     /// Sends a request for which the client has no method. Pass the result to [`Session::told`].
