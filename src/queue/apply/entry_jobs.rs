@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use crate::jobs::job::NewJob;
-use crate::types::JobId;
+use crate::types::{JobId, QueueName};
 
 /// The jobs that one entry submits. Both tables are computed once, on first use.
 pub(in crate::queue) struct EntryJobs<'a> {
@@ -13,11 +13,28 @@ pub(in crate::queue) struct EntryJobs<'a> {
     positions: OnceCell<BTreeMap<JobId, usize>>,
     /// For each position, the bit set of positions reachable through `after`.
     reachable: OnceCell<Vec<Vec<u64>>>,
+    /// The shared name of the first job's queue, which most other jobs have too.
+    first_queue: OnceCell<QueueName>,
 }
 
 impl<'a> EntryJobs<'a> {
     pub(in crate::queue) fn new(jobs: &'a [NewJob]) -> Self {
-        Self { jobs, positions: OnceCell::new(), reachable: OnceCell::new() }
+        Self {
+            jobs,
+            positions: OnceCell::new(),
+            reachable: OnceCell::new(),
+            first_queue: OnceCell::new(),
+        }
+    }
+
+    /// Returns the name that all jobs of a queue share, and looks up the first queue only once.
+    pub(super) fn shared_queue_name(
+        &self,
+        name: &QueueName,
+        look_up: impl Fn() -> QueueName,
+    ) -> QueueName {
+        let first = self.first_queue.get_or_init(&look_up);
+        if first == name { first.clone() } else { look_up() }
     }
 
     /// Returns an id's first position.

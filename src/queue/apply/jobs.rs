@@ -135,7 +135,7 @@ impl Machine {
         self.next_sequence += 1;
         let mut job = Job {
             id: new.id,
-            queue: self.indexes.shared(&new.queue),
+            queue: entry.shared_queue_name(&new.queue, || self.indexes.shared(&new.queue)),
             body,
             content,
             sequence,

@@ -19,7 +19,7 @@ const STEP_MS_MIN: u64 = 500;
 /// Protects deadlines from jumps of the log clock, which tracks the wall clock.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Deadlines {
-    /// Both clocks in the previous turn.
+    /// Both clocks at the previous comparison.
     previous: Option<(Millis, Ticks)>,
     /// The readings of both clocks just after the last jump. Before the first jump, these are the
     /// readings at startup.
@@ -32,8 +32,8 @@ pub(in crate::replica) struct Deadlines {
 }
 
 impl Deadlines {
-    /// Compares the clocks. Every node compares them in every turn, because any node may become the
-    /// leader later.
+    /// Compares the clocks. Every node compares them once per tick, because any node may become the
+    /// leader later. The leader also does so before it expires attempts.
     pub(in crate::replica) fn observe(&mut self, log_ms: Millis, now: Ticks) {
         let is_steady = self.previous.is_some_and(|(previous_ms, previous)| {
             log_ms.since(previous_ms) <= elapsed_ms(previous, now) + STEP_MS_MIN
@@ -42,6 +42,10 @@ impl Deadlines {
             self.step = (log_ms, now);
         }
         self.previous = Some((log_ms, now));
+    }
+
+    pub(super) fn has_observed(&self, now: Ticks) -> bool {
+        self.previous.is_some_and(|(_, previous)| previous == now)
     }
 
     pub(super) fn begin_term(&mut self, now: Ticks) {
@@ -73,7 +77,9 @@ impl<W> Replica<W> {
             return;
         }
         let Some(leader) = &self.leader else { return };
-        let overdue = self.machine.overdue(self.log_time(), PER_ENTRY_MAX);
+        let log_ms = self.log_time();
+        self.deadlines.observe(log_ms, self.now);
+        let overdue = self.machine.overdue(log_ms, PER_ENTRY_MAX);
         let overdue =
             overdue.filter(|attempt| self.deadlines.has_timeout_elapsed(attempt, self.now));
         let overdue: Vec<_> = overdue.map(|attempt| (attempt.job, attempt.fence)).collect();

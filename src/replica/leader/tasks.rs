@@ -51,7 +51,9 @@ impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
     pub(in crate::replica) fn sync_leader_state(&mut self) {
         self.update_clock_offset();
-        self.deadlines.observe(self.log_time(), self.now);
+        if !self.deadlines.has_observed(self.now) {
+            self.deadlines.observe(self.log_time(), self.now);
+        }
         self.lease_timers.observe(&self.machine, self.now);
         let term = self.raft.term();
         if self.raft.role() != Role::Leader {
