@@ -11,7 +11,7 @@ use crate::support::harness::{Cluster, until};
 
 /// Each argument that takes an id, a command line for a failed array `A`, and a part of the answer.
 /// The rows run in this order.
-const ANSWERS: [(&str, &str, &str); 25] = [
+const ANSWERS: [(&str, &str, &str); 26] = [
     ("get id", "get A", "list --batch A"),
     ("status ids", "status A", "failed"),
     ("wait ids", "wait A", "exited with code 3: index 2"),
@@ -28,6 +28,7 @@ const ANSWERS: [(&str, &str, &str); 25] = [
     ("batch close id", "batch close A", "2 completed, 1 failed"),
     ("batch cancel id", "batch cancel A", "0 jobs cancelled"),
     ("run-now ids", "run-now A", "list --batch A --status pending --limit 3 | raftq run-now -"),
+    ("send id", "send A go", "send the signal to an element"),
     ("dead retry ids", "dead retry A --tag absent", "array A: retried 1 job"),
     ("update ids", "update A --priority 9", "updated 1 element, and skipped 2"),
     ("submit in_batch", "submit --in-batch A -- true", "an array has fixed elements"),

@@ -409,7 +409,7 @@ fn unknown_ignorable_frame_is_skipped() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let seen = node.serve(|line, corr, request| {
-        let later = Frame { kind: 0xee, flags: IGNORABLE, ..Reply::Pong.to_frame(corr) };
+        let later = Frame { kind: 0xfe, flags: IGNORABLE, ..Reply::Pong.to_frame(corr) };
         line.write(&encoded(&later));
         accept_submits(line, corr, request);
     });
