@@ -1,5 +1,7 @@
 //! The rules that a queue applies to each of its groups, and the views of those groups.
 
+pub(crate) mod exceptions;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +14,8 @@ use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::msgpack::Reader;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, Millis, QueueName};
+
+pub(crate) use exceptions::{ExceptionChange, GroupException};
 
 /// Maximum number of groups in one response.
 pub const LIST_GROUPS_MAX: usize = 1000;
@@ -106,22 +110,6 @@ impl GroupRuleChange {
     }
 }
 
-/// The rules in which one group differs from the other groups of its queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct GroupException {
-    /// The group's name.
-    pub group: GroupName,
-    /// Whether `limit` replaces the limit for all groups.
-    pub overrides_limit: bool,
-    /// The group's own limit. With `overrides_limit`, `None` means that the group has no limit.
-    pub limit: Option<u32>,
-    /// Whether `rate` replaces the rate for all groups.
-    pub overrides_rate: bool,
-    /// The group's own rate. With `overrides_rate`, `None` means that the group has no rate.
-    pub rate: Option<Rate>,
-}
-
 impl GroupException {
     /// Returns the group's rules, given those for all groups. Order ends with the limit.
     #[must_use]
@@ -129,46 +117,6 @@ impl GroupException {
         let limit = if self.overrides_limit { self.limit } else { rules.limit };
         let rate = if self.overrides_rate { self.rate } else { rules.rate };
         GroupRules { limit, ordered: rules.ordered && limit.is_some(), rate }
-    }
-}
-
-/// A change of one group's [`GroupException`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ExceptionChange {
-    /// Give the group its own concurrency limit, or none.
-    Limit(Option<u32>),
-    /// Use the limit for all groups again.
-    DefaultLimit,
-    /// Give the group its own rate limit, or none.
-    Rate(Option<Rate>),
-    /// Use the rate for all groups again.
-    DefaultRate,
-}
-
-impl ExceptionChange {
-    /// Returns an error message if the change is invalid.
-    #[must_use]
-    pub fn validation_error(&self) -> Option<String> {
-        match *self {
-            Self::Limit(limit) => QueueChange::Limit(limit).fault(),
-            Self::Rate(rate) => QueueChange::Rate(rate).fault(),
-            Self::DefaultLimit | Self::DefaultRate => None,
-        }
-    }
-
-    /// Describes the change, as in `limit 5`.
-    #[must_use]
-    pub fn in_words(&self) -> String {
-        match self {
-            Self::Limit(None) => "no limit".into(),
-            Self::Limit(Some(limit)) => format!("limit {limit}"),
-            Self::DefaultLimit => "default limit".into(),
-            Self::Rate(None) => "no rate".into(),
-            Self::Rate(Some(rate)) => format!("rate {}/{}", rate.count, format_ms(rate.per_ms)),
-            Self::DefaultRate => "default rate".into(),
-        }
     }
 }
 
