@@ -55,7 +55,8 @@ impl CappedNode {
             for body in bodies.iter().cycle().take(CONCURRENT) {
                 scope.spawn(move || {
                     let answer = self.send(method, path, body);
-                    let (status, bytes) = (answer.status, answer.head.len() + answer.body.len());
+                    let (status, bytes) =
+                        (status_of(path, &answer), answer.head.len() + answer.body.len());
                     assert!(
                         statuses.contains(&status) && bytes < 3000,
                         "{method} {path} {body:.60}: {status} with {bytes} bytes"
@@ -69,6 +70,14 @@ impl CappedNode {
         assert!(self.process.is_running());
         self.cluster.ok(&["submit", "--payload", "x"]);
     }
+}
+
+/// Returns a response's status. Merged saves fail one by one, so there it is that of the only save.
+fn status_of(path: &str, answer: &Answer) -> u16 {
+    let is_invalid_save = path.ends_with(":save-checkpoints")
+        && answer.status == 200
+        && answer.json()["results"][0]["refusal"]["code"] == "INVALID_ARGUMENT";
+    if is_invalid_save { 400 } else { answer.status }
 }
 
 /// A route that takes JSON.
