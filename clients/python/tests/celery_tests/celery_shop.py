@@ -2,18 +2,41 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
 import time
+import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from celery import Celery, signals
+from celery.backends.filesystem import FilesystemBackend
 from celery.exceptions import Reject
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
+
+
+class AtomicFiles(FilesystemBackend):
+    """Celery publishes a retry before it stores RETRY, so two runs can store a state at once.
+
+    Its own file backend then mixes their bytes, or overwrites SUCCESS.
+    """
+
+    def set(self, key, value):
+        temporary = uuid.uuid4().hex.encode()
+        super().set(temporary, value)
+        os.replace(self._filename(temporary), self._filename(key))
+
+    def _store_result(self, task_id, *args, **options):
+        with open(self._filename(f"lock-{task_id}".encode()), "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                return super()._store_result(task_id, *args, **options)
+            finally:
+                fcntl.flock(lock, fcntl.LOCK_UN)  # A forked child may keep the file open.
 
 
 def make_app(url: str, folder: str, **settings: object) -> Any:
@@ -23,7 +46,7 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
         broker_url=url,
         broker_transport="raftq.celery:Transport",
         broker_connection_timeout=30,
-        result_backend=f"file://{folder}",
+        result_backend=f"celery_shop:AtomicFiles+file://{folder}",
         result_chord_retry_interval=0.1,
         accept_content=["json", "pickle"],
         task_queues=[
