@@ -19,18 +19,18 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
 
-class AtomicFiles(FilesystemBackend):
+class AtomicFiles(FilesystemBackend):  # type: ignore[misc]
     """Celery publishes a retry before it stores RETRY, so two runs can store a state at once.
 
     Its own file backend then mixes their bytes, or overwrites SUCCESS.
     """
 
-    def set(self, key, value):
+    def set(self, key: bytes, value: bytes | str) -> None:
         temporary = uuid.uuid4().hex.encode()
         super().set(temporary, value)
         os.replace(self._filename(temporary), self._filename(key))
 
-    def _store_result(self, task_id, *args, **options):
+    def _store_result(self, task_id: str, *args: object, **options: object) -> Any:
         with open(self._filename(f"lock-{task_id}".encode()), "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             try:
