@@ -133,6 +133,9 @@ impl Level {
     /// Jobs can sleep, and wait for signals.
     pub(crate) const WAITS: Self = Self(11);
 
+    /// The variables that an array's elements have in common are stored once.
+    pub(crate) const SHARED_ENV: Self = Self(11);
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::ARRAY_RESULTS;
 

@@ -12,6 +12,7 @@ use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
+use crate::jobs::command_setup::shared_env::SharedEnvSource;
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
@@ -97,6 +98,7 @@ pub(crate) const SUBMIT_JOB: u8 = 1;
 pub(crate) const CHANGE_WORKER: u8 = 23;
 pub(crate) const SUBMIT_ATOMIC: u8 = 28;
 pub(crate) const BY: u8 = 30;
+pub(crate) const SUBMIT_ELEMENTS: u8 = 56;
 
 // Codes are part of the log format and are never reused. A new command takes the next higher code.
 commands! {
@@ -105,6 +107,8 @@ commands! {
         SubmitJob(Vec<NewJob>) = SUBMIT_JOB,
         /// Adds all of these jobs, or none of them.
         SubmitAtomic(Vec<NewJob>) = SUBMIT_ATOMIC,
+        /// Like [`Command::SubmitAtomic`]. Every job but an array's own also gets these variables.
+        SubmitElements(Vec<NewJob>, SharedEnvSource) = SUBMIT_ELEMENTS,
         ChangeWorker(WorkerId, Intake) = CHANGE_WORKER,
         /// Runs a command on behalf of a caller. Never nested.
         By(By, Box<Self>) = BY,
@@ -227,6 +231,7 @@ impl Command {
             | Self::ChangeKeys(_) => true,
             Self::SubmitJob(_)
             | Self::SubmitAtomic(_)
+            | Self::SubmitElements(..)
             | Self::AssignJob(_)
             | Self::UpdateJobStatus(_)
             | Self::BatchUpdateJobStatus(_)
@@ -264,6 +269,10 @@ impl Command {
                 Level::CORRECTIONS
             }
             Self::ChangeKeys(change) => change.level(),
+            Self::SubmitElements(..) => Level::SHARED_ENV,
+            Self::By(_, command) if matches!(**command, Self::SubmitElements(..)) => {
+                command.level()
+            }
             Self::By(_, command) if command.is_submit() => Level::ACCESS,
             Self::By(_, command) => command.level().max(Level::KEYS),
             Self::UpdateJobStatus(update) => update.verdict.level(),
@@ -357,7 +366,7 @@ impl Command {
     }
 
     pub(crate) fn is_submit(&self) -> bool {
-        matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_))
+        matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_) | Self::SubmitElements(..))
     }
 
     /// Returns the command's name and a short description, for log listings.
@@ -369,6 +378,10 @@ impl Command {
                 return (name, format!("{description}, by {}", by.name));
             }
             Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs) => describe_list(jobs, |job| job.id),
+            // Programs look for this name.
+            Self::SubmitElements(jobs, _) => {
+                return ("SubmitAtomic", describe_list(jobs, |job| job.id));
+            }
             Self::CancelJob(ids)
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
@@ -580,6 +593,8 @@ impl Default for Limits {
 pub enum Outcome {
     Submitted(Vec<SubmitOutcome>),
     SubmittedAtomic(AtomicOutcome),
+    /// Nothing was submitted, because the last job with the stored variables had been purged.
+    SharedEnvPurged,
     /// The number of assignments that were applied. The others were skipped.
     Assigned(usize),
     Registered(RegisterOutcome),

@@ -488,6 +488,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         array_limit,
         owner: _,
         owner_is_admin: _,
+        shared_env: _,
         job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));

@@ -13,7 +13,9 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeSeq, SerializeTuple, Serializer};
 
 use crate::jobs::access::By;
-use crate::jobs::command::{BY, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_JOB, Stamped};
+use crate::jobs::command::{
+    BY, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_ELEMENTS, SUBMIT_JOB, Stamped,
+};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::{Known, Options};
@@ -47,9 +49,9 @@ fn encode_with_serde(stamped: &Stamped) -> Bytes {
 fn bodies_bytes(command: &Command) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands have no bodies")]
     match command {
-        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
-            jobs.iter().map(|job| job.body.len() + 64).sum()
-        }
+        Command::SubmitJob(jobs)
+        | Command::SubmitAtomic(jobs)
+        | Command::SubmitElements(jobs, _) => jobs.iter().map(|job| job.body.len() + 64).sum(),
         Command::BatchUpdateJobStatus(updates) => {
             updates.iter().map(|update| update.verdict.output.len() + 48).sum()
         }
@@ -111,6 +113,7 @@ fn write_command<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(
         Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
             form.serialize_element(&NewJobs(jobs))
         }
+        Command::SubmitElements(jobs, env) => form.serialize_element(&(NewJobs(jobs), env)),
         Command::ChangeWorker(worker, intake) => form.serialize_element(&(worker, intake.code())),
         Command::By(by, command) => form.serialize_element(&OnBehalf(by, command)),
         _ => command.write(form),
@@ -183,6 +186,7 @@ impl StampedSeed<'_> {
         let command = match code {
             SUBMIT_JOB => seq.next_element_seed(jobs())?.map(Command::SubmitJob),
             SUBMIT_ATOMIC => seq.next_element_seed(jobs())?.map(Command::SubmitAtomic),
+            SUBMIT_ELEMENTS => seq.next_element_seed(ElementsSeed(self.bytes))?,
             CHANGE_WORKER => {
                 let (worker, intake) = next_element(seq)?;
                 let intake = Intake::from_code(intake).ok_or_else(missing_intake_error)?;
@@ -191,6 +195,33 @@ impl StampedSeed<'_> {
             _ => Command::read(code, seq)?,
         };
         command.ok_or_else(missing_element_error)
+    }
+}
+
+/// Deserializes `Command::SubmitElements` from a part of this entry.
+struct ElementsSeed<'a>(&'a Bytes);
+
+impl<'de> DeserializeSeed<'de> for ElementsSeed<'_> {
+    type Value = Command;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Command, D::Error> {
+        deserializer.deserialize_tuple(2, self)
+    }
+}
+
+impl<'de> Visitor<'de> for ElementsSeed<'_> {
+    type Value = Command;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("elements: [jobs, shared variables]")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Command, A::Error> {
+        let jobs = seq.next_element_seed(ListOf(NewJobSeed::new(self.0)))?;
+        Ok(Command::SubmitElements(
+            jobs.ok_or_else(missing_element_error)?,
+            next_element(&mut seq)?,
+        ))
     }
 }
 

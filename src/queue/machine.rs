@@ -295,6 +295,7 @@ impl Machine {
             Command::SubmitAtomic(jobs) => {
                 Outcome::SubmittedAtomic(self.submit_atomic(jobs, events))
             }
+            Command::SubmitElements(jobs, env) => self.submit_elements(jobs, env, events),
             Command::AssignJob(pairs) => Outcome::Assigned(self.assign(pairs, events)),
             Command::RegisterWorker(registration) => {
                 Outcome::Registered(self.register(registration, None, events))

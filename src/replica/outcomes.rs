@@ -72,6 +72,7 @@ pub(super) fn outcome_reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::Submitted(_)
         | Outcome::BatchClosed(_)
         | Outcome::SubmittedAtomic(_)
+        | Outcome::SharedEnvPurged
         | Outcome::Updated(_)
         | Outcome::Checkpoints(_)
         | Outcome::Registered(_)

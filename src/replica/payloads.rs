@@ -21,7 +21,9 @@ pub(super) fn has_large_payload(command: &Command) -> bool {
 fn large_payloads(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only submits contain payloads")]
     let jobs = match if let Command::By(_, inner) = command { inner } else { command } {
-        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => jobs.as_slice(),
+        Command::SubmitJob(jobs)
+        | Command::SubmitAtomic(jobs)
+        | Command::SubmitElements(jobs, _) => jobs.as_slice(),
         _ => &[],
     };
     jobs.iter().filter_map(|job| match &job.body {

@@ -91,6 +91,11 @@ impl<W> Replica<W> {
                     self.respond(waiter, outcomes::checkpoint_reply(result));
                 }
             }
+            (Waits::Atomic { waiter, .. }, Some(Outcome::SharedEnvPurged)) => {
+                let refusal =
+                    Refusal::unavailable("the array's earlier elements were just purged; retry");
+                self.reject(waiter, Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..refusal });
+            }
             (Waits::Atomic { waiter, ids }, Some(Outcome::SubmittedAtomic(result))) => {
                 let reply = atomic_submit_reply(&ids, result, self.machine.applied_index());
                 self.respond(waiter, reply);

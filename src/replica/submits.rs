@@ -1,6 +1,6 @@
 //! Decides which submitted jobs the leader proposes.
 
-use crate::jobs::command::{Command, NotTaken, SubmitOutcome};
+use crate::jobs::command::{NotTaken, SubmitOutcome};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::replica::capacity::cycle_searches::{
@@ -95,11 +95,8 @@ impl<W> Replica<W> {
         });
         match recorded.and_then(|()| self.admit_atomic_submit(&jobs, &ids)) {
             Ok(()) => {
-                self.flush_and_propose(
-                    Command::SubmitAtomic(jobs),
-                    arrived,
-                    Waits::Atomic { waiter, ids },
-                );
+                let command = self.machine.atomic_submit_command(jobs);
+                self.flush_and_propose(command, arrived, Waits::Atomic { waiter, ids });
             }
             Err(refusal) => self.reject(waiter, refusal),
         }

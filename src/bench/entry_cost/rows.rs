@@ -27,7 +27,7 @@ use super::sharing;
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 49] = [
+pub(crate) const ROWS: [Row; 50] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -72,6 +72,7 @@ pub(crate) const ROWS: [Row; 49] = [
         54_000,
     ),
     ("SubmitAtomic", "2 MB of payloads", large_payloads_cost, 6_500),
+    ("SubmitElements", "elements with shared variables", sharing::submit_elements_cost, 30_000),
     (
         "AssignJob",
         "fill queues to their limits, among unmatched jobs",

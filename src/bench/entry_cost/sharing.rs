@@ -12,6 +12,7 @@ use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::options::Options;
 use crate::types::{Incarnation, Level, QueueName};
 use crate::wire::message::{Reply, Request};
+use crate::wire::request::ATOMIC_JOBS_MAX;
 
 use super::node::{Cost, Fixture, Node, id, ids, job, worker};
 
@@ -105,5 +106,18 @@ pub(super) fn assign_cost<const OWNERS: u64>(jobs: u64) -> Cost {
         node.heartbeat(0);
         node.advance_ticks(5);
         assert_eq!(node.machine().counts().running, jobs.min(1000));
+    })
+}
+
+pub(super) fn submit_elements_cost(jobs: u64) -> Cost {
+    let (mut node, count) = (node_with_array(jobs), ATOMIC_JOBS_MAX as u64 - 1);
+    let setup = Setup { array_size: count.try_into().ok(), ..Setup::default() }.shared();
+    let array = job(1, "default", Options { hold: true, setup, ..Options::default() });
+    let setup = Setup { env: [("A".into(), "1".into())].into(), ..Setup::default() }.shared();
+    let element = job(1, "default", Options { batch: Some(id(1)), setup, ..Options::default() });
+    let elements = (0..count).map(|at| NewJob { id: element_id(id(1), at), ..element.clone() });
+    let request = Request::SubmitAtomic(std::iter::once(array).chain(elements).collect());
+    node.measure_worst_turn(|node| {
+        assert!(matches!(node.request(request), Reply::SubmittedBatch(_)))
     })
 }

@@ -27,11 +27,12 @@ use crate::format::metadata::MetaEntry;
 use crate::format::variable::INHERITED_PREFIX;
 use crate::format::{new_job, times};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::command_setup::variables::VARIABLE_BYTES;
 use crate::jobs::dependencies::array::{INDEX, element_id};
 use crate::jobs::job::{Body, JobView, NewJob};
 use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
-use crate::types::{JobId, QueueName};
+use crate::types::{JobId, Level, QueueName};
 use crate::wire::message::{Code, Submitted};
 use crate::wire::request::job_bytes_max;
 
@@ -216,6 +217,8 @@ pub(in crate::cli) fn run(
     let (mut files, mut needs, mut bytes) = (OutputFiles::default(), BTreeSet::new(), 0);
     // A token may not be allowed to read the limits.
     let bytes_max = LazyCell::new(|| session.limits().map_or(u64::MAX, |it| it.resident_bytes_max));
+    let shares_env = LazyCell::new(|| session.async_client().has_seen_level(Level::SHARED_ENV));
+    let (mut previous, mut repeated_bytes) = (None, 0);
     for (count, element) in (1..).zip(plan.elements(0)) {
         let element = element?;
         if let Some(fault) = element.fault() {
@@ -223,6 +226,12 @@ pub(in crate::cli) fn run(
         }
         files.claim(&element).map_err(|why| input_error("invalid array", &why))?;
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
+        repeated_bytes += common_env_bytes(element.options.as_deref(), previous.as_deref());
+        previous.clone_from(&element.options);
+        // The level is known only after the request for the limits.
+        if count > CHUNK_JOBS_MAX && bytes > *bytes_max && *shares_env {
+            bytes -= std::mem::take(&mut repeated_bytes);
+        }
         if count > CHUNK_JOBS_MAX && bytes > *bytes_max {
             return Err(Failure::other(format!(
                 "the array needs at least {bytes} bytes for its first {count} elements, but the \
@@ -261,6 +270,13 @@ pub(in crate::cli) fn run(
         let hint = format!("To keep waiting: {} wait {id}", session.program());
         submit::once_taken(failure).hint(hint)
     })
+}
+
+/// Returns the memory of the variables that two elements have in common.
+fn common_env_bytes(one: Option<&Options>, other: Option<&Options>) -> u64 {
+    let pairs = setup_from_options(one).env.iter().zip(&setup_from_options(other).env);
+    let common = pairs.filter(|(one, other)| one == other);
+    common.map(|((name, value), _)| (name.len() + value.len() + VARIABLE_BYTES) as u64).sum()
 }
 
 /// Submits the array, and those of its elements that an earlier submit has not.

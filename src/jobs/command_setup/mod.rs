@@ -1,11 +1,12 @@
 //! How a job is run: its directory, environment, input, grace period, exit codes, lease and size.
 
+pub(crate) mod shared_env;
+pub(crate) mod variables;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -15,13 +16,14 @@ use crate::jobs::resources::Needs;
 use crate::msgpack::MAP_ENTRIES_MAX;
 use crate::types::{GroupName, Level};
 
+use shared_env::{SharedEnv, ValidVariables};
+use variables::{VARIABLE_BYTES, deserialize_variables, text_bytes};
+
 pub use crate::compat::assignment::JobDetails;
+pub use variables::{ENV_COUNT_MAX, ENV_RESERVED, variable_fault};
 
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
-
-/// Variables that do not fit a map are encoded as the list `env_list`, which requires level 9.
-pub const ENV_COUNT_MAX: usize = 1024;
 
 /// Older releases (up to level 6) accept at most this many variables. Those releases reject a frame
 /// that contains a larger map.
@@ -46,24 +48,14 @@ pub(crate) const KILL_AFTER_MS_DEFAULT: u64 = 5000;
 /// Maximum slots of a worker, and therefore of a job.
 pub(super) const SLOTS_MAX: u32 = 4096;
 
-/// Variables that only the worker may set.
-pub const ENV_RESERVED: [&str; 5] =
-    ["RAFTQ_JOB_ID", "RAFTQ_ATTEMPT", "RAFTQ_FENCE", "RAFTQ_QUEUE", "RAFTQ_GUARD"];
-
 /// The fixed size of a setup for the purposes of the memory limit, in bytes.
 const SETUP_BYTES: usize = 192;
-
-/// The overhead of each variable in bytes, in addition to its name and value.
-const VARIABLE_BYTES: usize = 128;
 
 /// The overhead of an output path in bytes.
 const PATH_BYTES: usize = 96;
 
 /// The overhead of an owner in bytes, including the job's entry in its group's index.
 const OWNER_BYTES: usize = 64;
-
-/// Maximum length of a variable name in an error message.
-const QUOTED_CHARS_MAX: usize = 64;
 
 /// Declares [`Setup`] from one row per option: its name, type and default, and these columns.
 ///
@@ -93,11 +85,15 @@ macro_rules! setup {
             /// Set only in an assignment, which serializes these details as keys of its own.
             #[serde(skip)]
             pub job: JobDetails,
+            /// More variables, whose names are not in `env`. Set only inside the state machine.
+            #[serde(skip)]
+            pub shared_env: Option<Arc<SharedEnv>>,
         }
 
         impl Setup {
             /// The default setup.
-            pub const NONE: &Self = &Self { $($name: $none,)* job: JobDetails::NONE };
+            pub const NONE: &Self =
+                &Self { $($name: $none,)* job: JobDetails::NONE, shared_env: None };
 
             /// The name of each option, and its `payloads` and `cluster` columns.
             #[cfg(all(test, feature = "server"))]
@@ -146,14 +142,17 @@ macro_rules! setup {
         /// A setup is always serialized as a map of its non-default fields, as options are.
         impl Serialize for Setup {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let has_only_shared_env = self.shared_env.is_some() && self.env.is_empty();
                 let count = 0 $(+ usize::from(self.$name != Self::NONE.$name))*;
+                let count = count + usize::from(has_only_shared_env);
                 let mut map = serializer.serialize_map(Some(count))?;
-                $(if self.$name != Self::NONE.$name {
-                    if stringify!($name) == "env" && self.env_exceeds_map_limit() {
-                        map.serialize_entry("env_list", &self.env_list())?;
-                    } else {
-                        map.serialize_entry(stringify!($name), &self.$name)?;
+                $(if stringify!($name) == "env" {
+                    if has_only_shared_env || !self.env.is_empty() {
+                        let key = if self.env_exceeds_map_limit() { "env_list" } else { "env" };
+                        map.serialize_entry(key, &AllVariables(self))?;
                     }
+                } else if self.$name != Self::NONE.$name {
+                    map.serialize_entry(stringify!($name), &self.$name)?;
                 })*
                 map.end()
             }
@@ -167,6 +166,8 @@ macro_rules! setup {
             $($(#[serde(deserialize_with = $read)])? $(#[serde(alias = $alias)])? $name: $type,)*
             #[serde(skip)]
             job: JobDetails,
+            #[serde(skip)]
+            shared_env: Option<Arc<SharedEnv>>,
         }
     };
 }
@@ -293,7 +294,7 @@ impl Setup {
         if let Some(fault) = self.output_paths().find_map(path_fault) {
             return Some(fault);
         }
-        let (count, bytes) = (self.env.len(), self.env_bytes());
+        let (count, bytes) = (self.env_count(), self.env_bytes());
         if count > ENV_COUNT_MAX || bytes > ENV_BYTES_MAX {
             return Some(format!(
                 "env: {count} variables of {bytes} bytes; at most {ENV_COUNT_MAX} variables and \
@@ -328,15 +329,20 @@ impl Setup {
         if self.job != JobDetails::NONE {
             return Some("`setup.job` is set by the cluster: use the job's options instead".into());
         }
+        if let Some(shared) = self.shared_variables()
+            && self.env.keys().any(|name| shared.as_map().contains_key(name))
+        {
+            return Some("env: an element repeats a variable that it shares".into());
+        }
         let fault = self.env.iter().find_map(|(name, value)| variable_fault(name, value));
         fault.map(|why| format!("env: {why}"))
     }
 
-    /// Returns the approximate size in memory or in a frame, in bytes.
+    /// Returns the approximate size in memory or in a frame, in bytes, without `shared_env`.
     #[must_use]
     pub fn memory(&self) -> usize {
         let chdir = self.chdir.as_ref().map_or(0, String::len);
-        let env = self.env_bytes() + self.env.len() * VARIABLE_BYTES;
+        let env = text_bytes(&self.env) + self.env.len() * VARIABLE_BYTES;
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
         let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
@@ -373,11 +379,7 @@ impl Setup {
     }
 
     fn env_exceeds_map_limit(&self) -> bool {
-        self.env.len() > MAP_ENTRIES_MAX
-    }
-
-    fn env_list(&self) -> Vec<String> {
-        self.env.iter().map(|(name, value)| format!("{name}={value}")).collect()
+        self.env_count() > MAP_ENTRIES_MAX
     }
 
     fn env_level(&self) -> Level {
@@ -388,26 +390,37 @@ impl Setup {
     }
 
     fn env_bytes(&self) -> usize {
-        self.env.iter().map(|(name, value)| name.len() + value.len()).sum()
+        text_bytes(&self.env) + self.shared_variables().map_or(0, ValidVariables::text_bytes)
+    }
+
+    fn env_count(&self) -> usize {
+        self.env.len() + self.shared_variables().map_or(0, |it| it.as_map().len())
+    }
+
+    fn shared_variables(&self) -> Option<&ValidVariables> {
+        Some(&self.shared_env.as_ref()?.variables)
     }
 }
 
-/// Returns an error message if the variable is invalid.
-#[must_use]
-pub fn variable_fault(name: &str, value: &str) -> Option<String> {
-    let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    let why = if !is_name {
-        "is not the name of a variable: use letters, digits and _, and do not start with a digit"
-    } else if ENV_RESERVED.contains(&name) {
-        "is set by the worker: choose another name"
-    } else if value.contains('\0') {
-        "has a zero byte in its value: pass binary data on stdin"
-    } else {
-        return None;
-    };
-    let quoted: String = name.chars().take(QUOTED_CHARS_MAX).collect();
-    Some(format!("{quoted:?} {why}"))
+/// Serializes a setup's own and shared variables together, sorted by name.
+struct AllVariables<'a>(&'a Setup);
+
+impl Serialize for AllVariables<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut all = Vec::from_iter(&self.0.env);
+        if let Some(shared) = self.0.shared_variables() {
+            all.extend(shared.as_map());
+            if !self.0.env.is_empty() {
+                all.sort_by_key(|(name, _)| *name);
+            }
+        }
+        match self.0.env_exceeds_map_limit() {
+            true => {
+                serializer.collect_seq(all.iter().map(|(name, value)| [name, "=", value].concat()))
+            }
+            false => serializer.collect_map(all),
+        }
+    }
 }
 
 /// Deserializes a setup, rejecting unknown keys.
@@ -418,49 +431,4 @@ pub(crate) fn deserialize_strict_setup<'de, D: Deserializer<'de>>(
     #[serde(transparent)]
     struct Known(#[serde(with = "KnownSetup")] Setup);
     Ok(Option::<Known>::deserialize(deserializer)?.and_then(|Known(setup)| setup.shared()))
-}
-
-/// Deserializes at most [`ENV_COUNT_MAX`] variables, because a variable takes far more space in
-/// memory than on the wire.
-fn deserialize_variables<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<BTreeMap<String, String>, D::Error> {
-    struct Variables;
-    impl<'de> Visitor<'de> for Variables {
-        type Value = BTreeMap<String, String>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a map from variable names to values, or a list of NAME=VALUE")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut env = BTreeMap::new();
-            while let Some((name, value)) = map.next_entry()? {
-                add_variable(&mut env, name, value).map_err(A::Error::custom)?;
-            }
-            Ok(env)
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-            let mut env = BTreeMap::new();
-            while let Some(text) = list.next_element::<String>()? {
-                let invalid = || A::Error::custom("env_list: expected NAME=VALUE");
-                let (name, value) = text.split_once('=').ok_or_else(invalid)?;
-                add_variable(&mut env, name.into(), value.into()).map_err(A::Error::custom)?;
-            }
-            Ok(env)
-        }
-    }
-    deserializer.deserialize_any(Variables)
-}
-
-fn add_variable(
-    env: &mut BTreeMap<String, String>,
-    name: String,
-    value: String,
-) -> Result<(), String> {
-    if env.len() == ENV_COUNT_MAX {
-        return Err(format!("env: at most {ENV_COUNT_MAX} variables are allowed"));
-    }
-    env.insert(name, value).map_or(Ok(()), |_| Err("env: a variable is set twice".into()))
 }

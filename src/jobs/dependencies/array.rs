@@ -1,5 +1,10 @@
 //! Arrays: batches whose callback runs nothing, and stands for a fixed list of *elements*.
 
+#[cfg(feature = "server")]
+use std::{borrow::Cow, sync::Arc};
+
+#[cfg(feature = "server")]
+use crate::jobs::command_setup::{Setup, shared_env::SharedEnv};
 use crate::jobs::options::Options;
 use crate::types::JobId;
 
@@ -54,5 +59,47 @@ impl Options {
              `replace` or `ttl`: set them on its elements"
                 .into()
         })
+    }
+}
+
+#[cfg(feature = "server")]
+impl Options {
+    pub(crate) fn shared_env(&self) -> Option<&Arc<SharedEnv>> {
+        self.setup.as_ref()?.shared_env.as_ref()
+    }
+
+    pub(crate) fn set_shared_env(&mut self, shared: &Arc<SharedEnv>) {
+        Arc::make_mut(self.setup.get_or_insert_default()).shared_env = Some(Arc::clone(shared));
+    }
+
+    pub(crate) fn without_shared_env(&self) -> Self {
+        match self.setup.as_deref().filter(|setup| setup.shared_env.is_some()) {
+            Some(setup) => {
+                Self { setup: Setup { shared_env: None, ..setup.clone() }.shared(), ..self.clone() }
+            }
+            None => self.clone(),
+        }
+    }
+
+    /// Returns the options as a client sees them, with the shared variables in `env`.
+    pub(crate) fn with_full_env(&self) -> Cow<'_, Self> {
+        match self.shared_env() {
+            Some(_) => Cow::Owned(Self { setup: self.setup_with_full_env(), ..self.clone() }),
+            None => Cow::Borrowed(self),
+        }
+    }
+
+    pub(crate) fn setup_with_full_env(&self) -> Option<Arc<Setup>> {
+        let (setup, Some(shared)) = (self.setup.as_ref()?, self.shared_env()) else {
+            return self.setup.clone();
+        };
+        let mut env = shared.variables.as_map().clone();
+        env.extend(setup.env.clone());
+        Setup { env, shared_env: None, ..Setup::clone(setup) }.shared()
+    }
+
+    /// Returns the memory of [`Options::setup_with_full_env`].
+    pub(crate) fn full_setup_memory(&self) -> usize {
+        self.setup_memory() + self.shared_env().map_or(0, |shared| shared.memory_bytes())
     }
 }

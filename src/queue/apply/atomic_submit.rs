@@ -68,8 +68,7 @@ impl Machine {
     }
 }
 
-/// Reject a duplicate, because every job in the request must be created. A duplicate is rejected,
-/// because it would create fewer jobs than were sent.
+/// Rejects a duplicate id, because every job in the request must be created.
 fn positions_by_id(jobs: &[NewJob]) -> Result<BTreeMap<JobId, usize>, NotTaken> {
     let mut places = BTreeMap::new();
     for (position, job) in jobs.iter().enumerate() {

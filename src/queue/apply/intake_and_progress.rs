@@ -10,8 +10,7 @@ use crate::queue::machine::Machine;
 use crate::types::{Fence, JobId, WorkerId};
 
 impl Machine {
-    /// A departed worker cannot be drained, but it can be set to quiet for its next start. A worker
-    /// that has left can be set to quiet for its next start, but cannot be drained.
+    /// A departed worker cannot be drained, but it can be set to quiet for its next start.
     pub(in crate::queue) fn set_worker_intake(
         &mut self,
         worker: &WorkerId,

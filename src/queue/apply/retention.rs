@@ -191,7 +191,8 @@ impl Machine {
             if left <= bytes {
                 break;
             }
-            left = left.saturating_sub(weight(job));
+            left =
+                left.saturating_sub(weight(job) + self.indexes.shared_envs().prorated_bytes(job));
             named.push(job.id);
         }
         named

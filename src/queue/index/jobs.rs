@@ -17,6 +17,7 @@ use crate::queue::index::results::RetainedResults;
 use crate::queue::index::sharing::array_places::ArrayPlaces;
 use crate::queue::index::sharing::group_exceptions::GroupExceptions;
 use crate::queue::index::sharing::owned_jobs::OwnedJobs;
+use crate::queue::index::sharing::shared_envs::SharedEnvs;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::suspects::RunningSuspects;
 use crate::queue::job::Job;
@@ -74,6 +75,7 @@ pub struct Indexes {
     exceptions: GroupExceptions,
     arrays: ArrayPlaces,
     owned: OwnedJobs,
+    shared_envs: SharedEnvs,
     /// See [`GroupLine::new`].
     latest_lane: Memo<Option<Arc<HashedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
@@ -120,6 +122,10 @@ impl Indexes {
         &self.owned
     }
 
+    pub(in crate::queue) fn shared_envs(&self) -> &SharedEnvs {
+        &self.shared_envs
+    }
+
     pub(in crate::queue) fn exceptions(&self) -> &GroupExceptions {
         &self.exceptions
     }
@@ -129,6 +135,9 @@ impl Indexes {
         if job.asked().is_some_and(|options| options.setup.is_some() || options.batch.is_some()) {
             self.arrays.count(job, is_added);
             self.owned.count(job, is_added);
+            if let Some(set) = job.options().shared_env() {
+                self.shared_envs.add_or_remove_job(set, job, is_added);
+            }
         }
     }
 
@@ -663,6 +672,7 @@ impl Indexes {
             + self.groups.bytes()
             + self.exceptions.bytes()
             + self.sizes.bytes()
+            + self.shared_envs.total_bytes()
     }
 
     /// Returns how many bytes of job data are only on disk.
@@ -674,25 +684,25 @@ impl Indexes {
     /// Returns the memory used by completed and cancelled jobs.
     #[must_use]
     pub fn finished_memory_bytes(&self) -> u64 {
-        self.finished_bytes - self.finished_stored_bytes
+        self.finished_bytes() - self.finished_stored_bytes
     }
 
     /// Returns the memory used by failed jobs.
     #[must_use]
     pub fn dead_memory_bytes(&self) -> u64 {
-        self.dead_bytes - self.dead_stored_bytes
+        self.dead_bytes() - self.dead_stored_bytes
     }
 
     /// Returns the weight of completed and cancelled jobs.
     #[must_use]
     pub fn finished_bytes(&self) -> u64 {
-        self.finished_bytes
+        self.finished_bytes + self.shared_envs.finished_bytes()
     }
 
     /// Returns the weight of failed jobs.
     #[must_use]
     pub fn dead_bytes(&self) -> u64 {
-        self.dead_bytes
+        self.dead_bytes + self.shared_envs.dead_bytes()
     }
 
     #[must_use]
@@ -702,5 +712,6 @@ impl Indexes {
             .wrapping_add(self.ready.digest_sum())
             .wrapping_add(self.groups.digest_sum())
             .wrapping_add(self.exceptions.digest_sum())
+            .wrapping_add(self.shared_envs.digest_sum())
     }
 }

@@ -92,7 +92,9 @@ impl Machine {
             bytes = bytes.saturating_add(
                 job.body.len()
                     + resources.memory_bytes()
-                    + job.asked().map_or(0, |it| it.setup_memory() + it.meta.encoded_bytes_max()),
+                    + job
+                        .asked()
+                        .map_or(0, |it| it.full_setup_memory() + it.meta.encoded_bytes_max()),
             );
             if bytes > bytes_max && !assignments.is_empty() {
                 break;

@@ -354,7 +354,7 @@ fn build_page<'a>(
             takes = found == Some(true);
         }
         if takes {
-            bytes += job.told_bytes() + job.options().setup_memory() as u64;
+            bytes += job.told_bytes() + job.options().full_setup_memory() as u64;
             let over = bytes > LIST_BYTES_MAX && !page.jobs.is_empty();
             if page.jobs.len() >= filter.limit || over {
                 page.next = next;

@@ -44,6 +44,7 @@ fn is_neutral_setup(setup: &Setup) -> bool {
     let Setup {
         chdir: _,
         env: _,
+        shared_env: _,
         stdin: _,
         stdout_path: _,
         stderr_path: _,

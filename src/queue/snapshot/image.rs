@@ -132,6 +132,8 @@ pub(in crate::queue) const SIGNALS: u8 = 24;
 pub(in crate::queue) const OWNERS: u8 = 25;
 /// The rules that single groups override, from level 11 on.
 pub(in crate::queue) const EXCEPTIONS: u8 = 26;
+/// One set of shared variables, from [`Level::SHARED_ENV`] on. These records precede the jobs.
+pub(in crate::queue) const SHARED_ENV: u8 = 27;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -253,9 +255,7 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     #[serde(borrow, deserialize_with = "list")]
     pub(in crate::queue) past: Vec<PastRecord<'a>>,
     pub(in crate::queue) put_off: u32,
-    /// `Progress` cannot be used here: it omits an empty note, and an array cannot omit a middle
-    /// element. This is a tuple because `Progress` omits an empty note, and an array cannot omit a
-    /// middle element.
+    /// A tuple, because `Progress` omits an empty note, and an array cannot omit a middle element.
     #[serde(borrow)]
     pub(in crate::queue) progress: Option<(u8, &'a str, Millis)>,
     pub(in crate::queue) waits: u64,
@@ -276,13 +276,23 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     /// From [`Level::PLACEMENT`] on. The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) has_stale_inputs: Option<bool>,
-    /// From [`Level::PLACEMENT`] on. Must stay last, because `None` is not serialized.
+    /// From [`Level::PLACEMENT`] on. The field is omitted if it is unset and no later field is set.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "deserialize_strict_options"
+        deserialize_with = "deserialize_some_options"
     )]
-    pub(in crate::queue) submitted: Option<Arc<Options>>,
+    pub(in crate::queue) submitted: Option<Option<Arc<Options>>>,
+    /// The id of the variables that `options` and `submitted` omit, from [`Level::SHARED_ENV`] on.
+    /// Must stay last, because `None` is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) shared_env: Option<u64>,
+}
+
+fn deserialize_some_options<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Option<Arc<Options>>>, D::Error> {
+    deserialize_strict_options(deserializer).map(Some)
 }
 
 fn deserialize_some_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
@@ -422,7 +432,8 @@ impl Machine {
             ruled.filter_map(|(name, it)| Some((name, it.rules.as_deref()?))).peekable();
         let mut crons = self.crons.after(None).peekable();
         let mut workers = self.registry.iter().peekable();
-        let mut leases = chunked_parts(LEASES, self.leases.records());
+        let shared_envs = self.indexes.shared_envs().iter().map(|it| encode_part(SHARED_ENV, it));
+        let mut before_jobs = chunked_parts(LEASES, self.leases.records()).chain(shared_envs);
         let mut jobs = self.jobs.values().peekable();
         let mut forgotten = self.forgotten.iter().peekable();
         let mut uniques = self.uniques.timed().peekable();
@@ -448,7 +459,7 @@ impl Machine {
                     &group.map(|it| worker_record(it)).collect::<Vec<_>>(),
                 ));
             }
-            if let Some(part) = leases.next() {
+            if let Some(part) = before_jobs.next() {
                 return Some(part);
             }
             if jobs.peek().is_some() {
@@ -707,14 +718,16 @@ fn extra_record(extra: &Extra) -> ExtraRecord<'_> {
         exit_code: past.exit_code,
         error: &past.error,
     });
-    let has_stale_inputs =
-        Some(extra.has_stale_inputs).filter(|it| *it || extra.submitted.is_some());
+    let shared_env = extra.options.as_ref().and_then(|options| Some(options.shared_env()?.id));
+    let submitted = extra.submitted.as_ref().map(|options| Arc::new(options.without_shared_env()));
+    let submitted = Some(submitted).filter(|it| it.is_some() || shared_env.is_some());
+    let has_stale_inputs = Some(extra.has_stale_inputs).filter(|it| *it || submitted.is_some());
     let usage =
         Some(extra.usage.to_vec()).filter(|it| !it.is_empty() || has_stale_inputs.is_some());
     let constraints = extra.constraints.as_deref().copied();
     let constraints = Some(constraints).filter(|it| it.is_some() || usage.is_some());
     ExtraRecord {
-        options: extra.options.as_deref().cloned(),
+        options: extra.options.as_deref().map(Options::without_shared_env),
         held_ms: extra.held_ms,
         expires_ms: extra.expires_ms,
         forgiven: extra.forgiven,
@@ -727,7 +740,8 @@ fn extra_record(extra: &Extra) -> ExtraRecord<'_> {
         constraints,
         usage,
         has_stale_inputs,
-        submitted: extra.submitted.clone(),
+        submitted,
+        shared_env,
     }
 }
 

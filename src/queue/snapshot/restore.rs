@@ -7,6 +7,7 @@ use imbl::OrdMap;
 use serde::Deserialize;
 
 use crate::jobs::access::{TOKENS_MAX, TokenId};
+use crate::jobs::command_setup::shared_env::SharedEnv;
 use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, MADE_UP_MAX};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{BODY_BYTES_MAX, Status, WORKER_SLOTS_MAX};
@@ -33,9 +34,9 @@ use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
     EXCEPTIONS, FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord,
-    KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, SIGNALS,
-    STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord,
-    level_of,
+    KEYS, LEASES, OUTPUTS, OWNERS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED,
+    SHARED_ENV, SIGNALS, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn,
+    WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, check_consistent, decode_ending, inconsistency_error, is_issued_fence,
@@ -72,6 +73,7 @@ pub struct Restore {
     callbacks: Vec<(JobId, u64, u64)>,
     /// Interned names of unregistered workers that still appear in jobs.
     names: BTreeSet<WorkerId>,
+    shared_envs: BTreeMap<u64, Arc<SharedEnv>>,
 }
 
 impl Restore {
@@ -103,16 +105,16 @@ impl Restore {
         // Restoring an output re-indexes its job, which may reset a turn, so outputs precede turns.
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
-            LEASES => (WORKERS, code),
+            LEASES | SHARED_ENV => (WORKERS, code),
             OUTPUTS | RETAINED | CHECKPOINTS | SIGNALS => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last_code) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
-                "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
-                 notifications, tokens, revocations, stopping attempts, draining workers, \
-                 kept outputs, retained jobs, checkpoints, signals, groups, sweeps, starts, turns, bulk \
-                 operations, calendar, resources, owners, trailer",
+                "expected header, queues, crons, workers, leases, shared variables, jobs, purged \
+                 ids, unique keys, notifications, tokens, revocations, stopping attempts, \
+                 draining workers, kept outputs, retained jobs, checkpoints, signals, groups, \
+                 sweeps, starts, turns, bulk operations, calendar, resources, owners, trailer",
             ));
         }
         self.last_code = code;
@@ -185,6 +187,7 @@ impl Restore {
                 let (machine, List(records)) = (machine_mut(&mut self.machine)?, decode(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_signals(it))
             }
+            SHARED_ENV => self.restore_shared_env(decode(record)?),
             OWNERS => self.restore_owners(decode(record)?),
             EXCEPTIONS => {
                 machine_mut(&mut self.machine)?.restore_exceptions(decode::<List<_>>(record)?.0)
@@ -270,6 +273,17 @@ impl Restore {
             return Err(inconsistency_error("owners need a higher feature level"));
         }
         Arc::make_mut(&mut machine.keys).set_owners(enabled);
+        Ok(())
+    }
+
+    fn restore_shared_env(&mut self, set: SharedEnv) -> Result<(), ImageError> {
+        let machine = machine_mut(&mut self.machine)?;
+        if machine.level < Level::SHARED_ENV
+            || set.id >= machine.next_sequence
+            || self.shared_envs.insert(set.id, Arc::new(set)).is_some()
+        {
+            return Err(inconsistency_error("a set of shared variables is invalid"));
+        }
         Ok(())
     }
 
@@ -377,7 +391,16 @@ impl Restore {
         let run = it.run.as_ref().map(|run| self.names.decode_run(machine, run)).transpose()?;
         let ending = it.ending.as_ref().map(decode_ending).transpose()?;
         let extra = it.extra.as_deref();
-        let extra = extra.map(|extra| self.names.decode_extra(machine, extra)).transpose()?;
+        let shared_env = extra.and_then(|extra| extra.shared_env);
+        let mut extra = extra.map(|extra| self.names.decode_extra(machine, extra)).transpose()?;
+        if let (Some(extra), Some(id)) = (&mut extra, shared_env) {
+            let set = self.shared_envs.get(&id).ok_or_else(|| wrong("unknown shared variables"))?;
+            for options in
+                [extra.options.get_or_insert_default()].into_iter().chain(&mut extra.submitted)
+            {
+                Arc::make_mut(options).set_shared_env(set);
+            }
+        }
         let asked = extra.as_ref().and_then(|extra| extra.submitted_options());
         let body = match kind {
             Kind::Command => Kept::Here(Arc::from(it.body.as_ref())),

@@ -142,7 +142,7 @@ impl SharedNames for BTreeSet<WorkerId> {
             checkpoints: None,
             signals: None,
             has_stale_inputs: it.has_stale_inputs.unwrap_or_default(),
-            submitted: it.submitted.clone(),
+            submitted: it.submitted.clone().flatten(),
         };
         if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT {
             return Err(inconsistency_error("a job's record needs a higher feature level"));

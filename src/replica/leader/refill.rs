@@ -65,7 +65,9 @@ impl UnappliedEntries {
     #[expect(clippy::wildcard_enum_match_arm, reason = "an unknown command prevents refills")]
     pub(in crate::replica) fn record_proposed(&mut self, index: Index, command: &Command) {
         match command {
-            Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
+            Command::SubmitJob(jobs)
+            | Command::SubmitAtomic(jobs)
+            | Command::SubmitElements(jobs, _) => {
                 for job in jobs {
                     let priority = job.options.as_deref().unwrap_or(Options::NONE).priority;
                     if let Some(last) = self.submitted.get_mut(usize::from(priority)) {

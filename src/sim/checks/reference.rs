@@ -67,7 +67,7 @@ impl<'a> AtomicJobs<'a> {
     fn before_entry(machine: &Machine, command: &'a Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is all or nothing")]
         let jobs = match command {
-            Command::SubmitAtomic(jobs) => jobs.as_slice(),
+            Command::SubmitAtomic(jobs) | Command::SubmitElements(jobs, _) => jobs.as_slice(),
             _ => &[],
         };
         Self(jobs.iter().map(|job| (&job.id, machine.is_known(job.id))).collect())
@@ -277,7 +277,10 @@ impl Reference {
                         self.check_assignments(entry.index, entry.term, &applied.events)?;
                     }
                     together.check_outcome(&self.machine, &applied.outcome)?;
-                    if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
+                    if let Command::SubmitJob(jobs)
+                    | Command::SubmitAtomic(jobs)
+                    | Command::SubmitElements(jobs, _) = command
+                    {
                         jobs.iter().for_each(|job| self.update_ready_position(job.id, entry.index));
                         jobs.iter().try_for_each(|job| self.check_unique_key(job.id))?;
                         jobs.iter().for_each(|job| self.record_batch_member(job.id));

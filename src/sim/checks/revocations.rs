@@ -163,7 +163,9 @@ impl RevocationChecker {
                 self.signed_submits += u64::from(command.is_submit());
                 self.check_command(log, entry, command)?;
             }
-            Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
+            Command::SubmitJob(jobs)
+            | Command::SubmitAtomic(jobs)
+            | Command::SubmitElements(jobs, _) => {
                 jobs.iter().try_for_each(|job| check_author(self.authors.get(&job.id)))?;
             }
             Command::CancelJob(ids) => {

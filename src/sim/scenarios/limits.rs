@@ -79,8 +79,10 @@ fn submit_array(scenario: &mut Scenario, id: JobId) -> Request {
     let setup = Setup { array_size, array_limit, ..Setup::default() }.shared();
     let array = scenario.short_command(Options { hold: true, setup, ..Options::default() });
     let group = scenario.rng.bool().then(|| random_group(&mut scenario.rng));
+    let setup =
+        Setup { env: [("HOME".into(), "/home".into())].into(), ..Setup::default() }.shared();
     let options =
-        Options { batch: Some(id), group, retries: 1, backoff_ms: 30, ..Options::default() };
+        Options { batch: Some(id), group, setup, retries: 1, backoff_ms: 30, ..Options::default() };
     let elements = (0..ARRAY_SIZE).map(|at| NewJob {
         id: element_id(id, at.into()),
         ..scenario.short_command(options.clone())

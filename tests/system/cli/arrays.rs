@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, until};
+use crate::support::http::get;
 use crate::support::probe::add_token;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
@@ -235,8 +236,26 @@ fn token_needs_only_the_queues_of_the_elements() {
 #[test]
 fn oversized_array_is_rejected_before_it_is_fully_expanded() {
     let cluster = Cluster::start("array oversized", 1, &[]);
-    let line = format!("submit --array 1-100000 --env A={} -- true", "a".repeat(110_000));
+    let line = format!("submit --array 1-100000 --env A={}{{index}} -- true", "a".repeat(110_000));
     assert_fails(&raftq(&cluster, &line), 1, "for its first");
+}
+
+#[test]
+fn array_fits_if_its_common_variables_fit_once() {
+    let cluster = Cluster::start("array variables", 1, &[]);
+    cluster.ok(&["cluster", "limits", "--resident-max", "16MiB"]);
+    let value = "a".repeat(60_000);
+    let common = format!("A={value}");
+    let options = ["--array", "1-300", "--tag", "absent", "--env", &common, "--env", "B=b{index}"];
+    let array = submit(&cluster, &options, "true");
+    let list = cluster.ok(&["list", "--meta", "index=300", "--json"]);
+    let last: serde_json::Value = serde_json::from_str(&list).unwrap();
+    assert_eq!(last["options"]["env"], serde_json::json!({"A": value, "B": "b300"}));
+    let element = last["id"].as_str().unwrap();
+    for path in [format!("{array}?env=show"), format!("{element}?env=show")] {
+        let page = get(cluster.addr(1), &format!("/jobs/{path}")).text();
+        assert!(page.contains(&value[..40]), "{path}");
+    }
 }
 
 #[test]

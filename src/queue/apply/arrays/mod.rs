@@ -5,6 +5,7 @@
 //! interrupted submit resumes, even if those members were purged.
 
 mod limits;
+mod shared_env;
 mod spares;
 
 use std::collections::BTreeSet;

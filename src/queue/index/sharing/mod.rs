@@ -3,3 +3,4 @@
 pub(super) mod array_places;
 pub(in crate::queue) mod group_exceptions;
 pub(super) mod owned_jobs;
+pub(super) mod shared_envs;

@@ -14,6 +14,7 @@ mod ordering;
 mod replace_started;
 mod results;
 mod retention;
+mod shared_env;
 mod signals;
 mod spares;
 mod stale_inputs;

@@ -74,7 +74,7 @@ pub(super) fn content(
 fn shared_element_options(element: &Job) -> Options {
     let options = element.options();
     let meta = options.meta.iter().filter(|(key, _)| *key != INDEX).collect();
-    Options { meta, ..options.clone() }
+    Options { meta, ..options.with_full_env().into_owned() }
 }
 
 fn actions(seen: &PageState<'_>, frame: &PageContext, job: &Job, members: &Members) -> Markup {

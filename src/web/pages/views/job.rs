@@ -137,7 +137,7 @@ fn content(
             }
             div {
                 (details(seen, frame, job))
-                (options::section(frame, job.options(), &path, reveals_env))
+                (options::section(frame, &job.options().with_full_env(), &path, reveals_env))
             }
         }
         (CliAndCurl::new(&format!("get {}", job.id), &path).render(frame))

@@ -36,7 +36,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
         let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
         // The copy belongs to the viewer, and only an admin can choose an owned command's group.
         let gets_owner = job.kind == Kind::Command && seen.machine.keys().records_owners();
-        let mut options = job.options().clone();
+        let mut options = job.options().with_full_env().into_owned();
         options.group.take_if(|_| gets_owner && !frame.allows(Right::Admin));
         let template = Template { queue: &job.queue, body: &body, options: &options };
         Ok(content(frame, Some((id, &template))))
