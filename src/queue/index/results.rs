@@ -28,6 +28,8 @@ pub(in crate::queue) struct RetainedResults {
     spares: Ordered<u64, JobId>,
     array_spares: Ordered<(JobId, u64), JobId>,
     spare_size: RetainedSize,
+    /// The number of retained jobs for each set of shared variables. Each set is in `retained_size`.
+    shared_env_users: Ordered<u64, u64>,
 }
 
 /// The space that retained jobs use. Payloads on disk are excluded, because admission counted them.
@@ -81,7 +83,11 @@ impl RetainedResults {
             } else {
                 self.retained.insert((reader, ending.order), job.id);
             }
-            self.retained_size = self.retained_size.plus(size);
+            self.retained_size = self.retained_size.plus(self.marginal_size(job));
+            if let Some(set) = job.options().shared_env() {
+                let users = self.shared_env_users.get(&set.id).copied().unwrap_or_default();
+                self.shared_env_users.insert(set.id, users + 1);
+            }
             self.retained_counts.entry(job.queue.clone()).or_default().add(job);
         }
     }
@@ -101,7 +107,12 @@ impl RetainedResults {
             } else {
                 self.retained.remove(&(reader, ending.order));
             }
-            self.retained_size = self.retained_size.minus(size);
+            if let Some(set) = job.options().shared_env()
+                && let Some(users @ 2..) = self.shared_env_users.remove(&set.id)
+            {
+                self.shared_env_users.insert(set.id, users - 1);
+            }
+            self.retained_size = self.retained_size.minus(self.marginal_size(job));
             let counts = self.retained_counts.entry(job.queue.clone()).or_default();
             counts.take(job);
             if counts.total() == 0 {
@@ -119,11 +130,19 @@ impl RetainedResults {
         self.retry_output_bytes
     }
 
+    /// Returns a job's size, with its shared variables unless a retained job already has them.
+    fn marginal_size(&self, job: &Job) -> RetainedSize {
+        let set =
+            job.options().shared_env().filter(|set| !self.shared_env_users.contains_key(&set.id));
+        let memory_bytes = set.map_or(0, |set| set.memory_bytes() as u64);
+        RetainedSize::from_job(job).plus(RetainedSize { memory_bytes, disk_output_bytes: 0 })
+    }
+
     /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
         job.retaining_dependent_id().is_some()
-            || self.retained_size.plus(RetainedSize::from_job(job)).fits(limits)
+            || self.retained_size.plus(self.marginal_size(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if there were no spares.
@@ -132,7 +151,7 @@ impl RetainedResults {
         job: &Job,
         limits: &Limits,
     ) -> bool {
-        self.retained_size.minus(self.spare_size).plus(RetainedSize::from_job(job)).fits(limits)
+        self.retained_size.minus(self.spare_size).plus(self.marginal_size(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if no other job were retained.

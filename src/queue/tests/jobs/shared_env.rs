@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use crate::jobs::command::{Command, Limits, Outcome, Pair, Stamped, StatusUpdate, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
@@ -139,6 +140,28 @@ fn shared_variables_count_toward_the_memory_limit() {
     let Outcome::SubmittedAtomic(Err(rejected)) = rig.apply(command) else { panic!("accepted") };
     assert_eq!(rejected.outcome, SubmitOutcome::Exhausted);
     assert_eq!(rig.machine.indexes.shared_envs().total_bytes(), 0);
+}
+
+#[test]
+fn shared_variables_count_once_toward_the_budget_of_retained_inputs() {
+    // The budget is a quarter of the memory limit.
+    for (budget, kept) in [(VALUE_BYTES, 0), (VALUE_BYTES * 3 / 2, 3)] {
+        let (mut rig, elements) = (rig_with_array(Level::SHARED_ENV, 3), large_elements(0..3));
+        let resident_bytes_max = 4 * budget as u64;
+        rig.apply(Command::SetLimits(Limits {
+            resident_bytes_max,
+            finished_count_max: 0,
+            ..Limits::default()
+        }));
+        rig.submit_all([command_with(
+            2,
+            Options { after: JobIds::new([id(ARRAY)]), ..Options::default() },
+        )]);
+        submit(&mut rig, elements.clone());
+        elements.iter().for_each(|element| run(&mut rig, element, true));
+        rig.apply_due_work();
+        assert_eq!(elements.iter().filter_map(|it| rig.machine.job(it.id)).count(), kept);
+    }
 }
 
 proptest! {
